@@ -101,7 +101,7 @@ type clientConfigSync struct {
 	name lossnote.Kind
 	kind func() *entities.Kind // called once for each sync
 	s    *runningMirror
-	turn *turn.Turn // a lock that the mirror shares with its waves
+	turn *turn.Lock // a lock that the mirror shares with its waves
 }
 
 func (s *runningMirror) newClientConfigSyncs() (all []failover.EntitySyncer) {
@@ -264,10 +264,10 @@ func (e *clientConfigSync) syncAndWarn(ctx context.Context, leads bool, logged s
 // sync makes the destination's values match the source's. regular is true for the regular sync, which only one instance runs. Any other
 // call writes only if a value has to change.
 func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.Gap, error) {
-	if err := e.turn.Take(ctx); err != nil {
+	if err := e.turn.Acquire(ctx); err != nil {
 		return nil, err
 	}
-	defer e.turn.End()
+	defer e.turn.Release()
 	s := e.s.wholeMirror()
 	kind := e.kind()
 	m := entities.Mirror{Name: s.o.Name, Waves: s.o.Waves.Waves(), Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}

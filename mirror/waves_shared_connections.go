@@ -35,7 +35,7 @@ type sharedSource struct {
 	ledgerReader atomic.Pointer[sourceLedgerReader]
 	groupIO      *groups.SharedClients // nil if groups are not synced
 
-	groupConfigsTurn, quotasTurn turn.Turn // Each lock lets only one [clientConfigSync] of its kind run at a time.
+	groupConfigsTurn, quotasTurn turn.Lock // Each lock lets only one [clientConfigSync] of its kind run at a time.
 }
 
 // sharedSourceFor returns the sharedSource of a mirror or a wave. It creates the sharedSource at the first call for that mirror or any of

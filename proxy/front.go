@@ -65,7 +65,7 @@ type Front struct {
 	// on a mirror's front, not on a wave's.
 	throttledUntil atomic.Int64
 
-	settleLock  turn.Turn
+	settleLock  turn.Lock
 	settleRound int64 // counts the calls of Settle; guarded by settleLock
 
 	mu          sync.Mutex // serialises changes of routing and source; event loops never take it

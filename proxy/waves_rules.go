@@ -35,10 +35,10 @@ type settleState struct {
 // close. It returns nil once the source has handled them all. Unlike Fence, it makes a client wait only until the request that the client
 // is sending has been passed on.
 func (f *Front) Settle(ctx context.Context) error {
-	if err := f.settleLock.Take(ctx); err != nil {
+	if err := f.settleLock.Acquire(ctx); err != nil {
 		return err
 	}
-	defer f.settleLock.End()
+	defer f.settleLock.Release()
 	f.settleRound++
 	for round := f.settleRound; ; backoff.Sleep(ctx, fencePoll) {
 		over := ctx.Err() != nil

@@ -65,7 +65,7 @@ func TestNewestRunCounts(t *testing.T) {
 	}
 	r, err := load(dir)
 	require.NoError(t, err)
-	require.Equal(t, cost.Point{MBs: 1.024, Cores: 0.21, P99Ms: 3}, r.figures().Steady)
+	require.Equal(t, cost.SteadyLoad{MBs: 1.024, Cores: 0.21, P99Ms: 3}, r.figures().Steady)
 }
 
 func TestMissingResultsAreNoZeros(t *testing.T) {

@@ -111,7 +111,7 @@ func (r *results) figures() cost.Figures {
 		ReadCPU: of("consume", "cpu_s_gb"), ReadMB: of("consume", "rss_mb"),
 	}
 	at := func(metric string) float64 { return r.median("latency", "1000 records/s", metric) }
-	f.Steady = cost.Point{MBs: 1.024, Cores: round(at("cpu_pct") / 100), P99Ms: round(at("p99_ms"))}
+	f.Steady = cost.SteadyLoad{MBs: 1.024, Cores: round(at("cpu_pct") / 100), P99Ms: round(at("p99_ms"))}
 	if sizes := r.cases("growth-partitions", "%d"); len(sizes) > 1 {
 		rss := func(n int) float64 { return r.median("growth-partitions", fmt.Sprint(n), "rss_mb") }
 		least, most := sizes[0], sizes[len(sizes)-1]

@@ -46,7 +46,7 @@ func TestLockstepFile(t *testing.T) {
 	}
 	topics := []string{"a"}
 	c := load(LockstepOptions{Topics: topics})
-	require.True(t, c.Paired())
+	require.True(t, c.TwoWay())
 	require.Equal(t, c.Clusters[1].Name, c.Instance.Site, "it makes the copy")
 	require.NotEqual(t, c.Instance.ID, load(LockstepOptions{Topics: topics, Machine: 1}).Instance.ID)
 	c = load(LockstepOptions{Topics: topics, Near: true, Closes: true})
@@ -56,7 +56,7 @@ func TestLockstepFile(t *testing.T) {
 	require.Empty(t, load(LockstepOptions{}).Mirrors)
 	for _, front := range []bool{false, true} {
 		c = load(LockstepOptions{Topics: topics, OneWay: true, Front: front})
-		require.False(t, c.Paired())
+		require.False(t, c.TwoWay())
 		require.Equal(t, front, c.FrontOf(&c.Listeners[0]) != nil)
 	}
 }

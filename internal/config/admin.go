@@ -7,17 +7,18 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// adminBlock matches the key admin at the top level, with the lines that belong to it.
+// adminBlock matches the top-level key admin of a YAML file, together with the indented lines below the key.
 var adminBlock = regexp.MustCompile(`(?m)^admin:.*(?:\n(?:[ #].*|$))*`)
 
-// AdminOf reads only the key admin of a file, so that a mistake elsewhere doesn't keep an operator from the running instance.
-// It fails if the file lacks the key, which may be the very mistake: another instance could have the default address.
-func AdminOf(path string) (_ Admin, ok bool) {
+// ReadAdmin reads only the key admin of a configuration file, so that an operator can reach the running instance even if the rest of the
+// file has a mistake. ReadAdmin fails if the file has no key admin. The missing key may be the mistake, and the default address could
+// belong to another instance.
+func ReadAdmin(path string) (_ Admin, ok bool) {
 	b, err := ReadFile(path)
 	if err != nil {
 		return Admin{}, false
 	}
-	text, err := plainText(b, configEntries())
+	text, err := normaliseText(b, configEntryLimit())
 	blocks := adminBlock.FindAllString(text, -1)
 	if err != nil || len(blocks) != 1 {
 		return Admin{}, false
@@ -27,6 +28,7 @@ func AdminOf(path string) (_ Admin, ok bool) {
 	if err == nil {
 		err = decode(f, &c)
 	}
-	named := c.Admin != Default().Admin || strings.Contains(blocks[0], c.Admin.Address) // or else its lines have lost their indentation
+	// If named is false, the lines below the key admin have lost their indentation.
+	named := c.Admin != Default().Admin || strings.Contains(blocks[0], c.Admin.Address)
 	return c.Admin, err == nil && named
 }

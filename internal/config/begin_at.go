@@ -6,10 +6,11 @@ import (
 	"time"
 )
 
-// BeginAt is where the copy of a topic begins: start, end, or a time in RFC 3339.
+// BeginAt is the value of the setting topics.begin_at, which says from where in the source's log a mirror begins to copy a topic: "start",
+// "end", or a time in RFC 3339.
 type BeginAt string
 
-// These are the settings of topics.begin_at that are no time.
+// These are the values of topics.begin_at other than a time.
 const (
 	BeginAtStart BeginAt = "start"
 	BeginAtEnd   BeginAt = "end"
@@ -21,16 +22,16 @@ func (b *BeginAt) parse(t string) error {
 		*b = BeginAt(at.UTC().Format(time.RFC3339Nano))
 		return nil
 	}
-	if word(t, b, BeginAtStart, BeginAtEnd) != nil {
+	if parseEnum(t, b, BeginAtStart, BeginAtEnd) != nil {
 		return fmt.Errorf("%q is no place to begin: write start, end, or a time with its zone, such as 2026-01-31T08:00:00Z", t)
 	}
 	return nil
 }
 
-// Late reports whether records are left out.
-func (b BeginAt) Late() bool { return b != "" && b != BeginAtStart }
+// SkipsRecords reports whether the mirror skips old records, because it begins at the log's end or at a time.
+func (b BeginAt) SkipsRecords() bool { return b != "" && b != BeginAtStart }
 
-// Time is zero unless b is a time.
+// Time returns the time that b specifies, or the zero time if b is not a time.
 func (b BeginAt) Time() time.Time {
 	at, _ := time.Parse(time.RFC3339, string(b))
 	return at

@@ -12,9 +12,9 @@ func TestBeginAt(t *testing.T) {
 	with := func(value string) string {
 		return strings.Replace(good, `include: ["orders.*"]`, "include: [\"orders.*\"]\n      begin_at: "+value, 1)
 	}
-	require.False(t, parse(t, good).Mirrors[0].Topics.BeginAt.Late())
+	require.False(t, parse(t, good).Mirrors[0].Topics.BeginAt.SkipsRecords())
 	end := parse(t, with("end")).Mirrors[0].Topics.BeginAt
-	require.True(t, end.Late())
+	require.True(t, end.SkipsRecords())
 	require.Zero(t, end.Time())
 	require.Equal(t, time.Date(2026, 1, 31, 7, 0, 0, 0, time.UTC),
 		parse(t, with("2026-01-31T08:00:00+01:00")).Mirrors[0].Topics.BeginAt.Time())

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// Cluster is an entry of the key clusters.
+// Cluster is the configuration of one Kafka cluster under the key clusters: its name, its brokers' addresses, and how Lockstep and the
+// clients log in.
 type Cluster struct {
 	Name                    string       `yaml:"name" doc:"What commands and messages call it: letters, digits, dot, dash, underscore."`
 	Bootstrap               []string     `yaml:"bootstrap" doc:"host:port of some of its brokers."`
@@ -24,8 +25,8 @@ func (x *Cluster) destination() Destination {
 
 func (x *Cluster) source() Source { return Source{Bootstrap: x.Bootstrap, TLS: x.TLS, SASL: x.SASL} }
 
-func (x *Cluster) check(key string, bad report) {
-	respell(key, &x.Bootstrap, &x.TLS, &x.SASL, bad)
+func (x *Cluster) check(key string, bad reportFunc) {
+	normaliseEndpoint(key, &x.Bootstrap, &x.TLS, &x.SASL, bad)
 	checkEndpoint(key, x.Bootstrap, x.TLS, x.SASL, bad)
 	if !mirrorName.MatchString(x.Name) {
 		bad(key+".name", "%q: a name is letters, digits, dot, dash and underscore", x.Name)
@@ -35,48 +36,51 @@ func (x *Cluster) check(key string, bad report) {
 	}
 }
 
-// Paired reports whether the source follows back, so that both clusters have a ledger. After Load, Destination, the mirror's
-// Source and the listeners' Cutover lead into the second cluster, and [Config.Into] turns them round.
-func (c *Config) Paired() bool { return len(c.Clusters) == 2 }
+// TwoWay reports whether Lockstep can mirror in both directions, so that both clusters have a ledger.
+//
+// After Load, the fields Destination, Mirror.Source and Listener.FrontMirror describe mirroring from the first cluster into the second.
+// [Config.MirroringInto] returns the configuration for either direction.
+func (c *Config) TwoWay() bool { return len(c.Clusters) == 2 }
 
-// Names returns what the first and the second cluster are called. Both are empty unless the file names two.
-func (c *Config) Names() [2]string {
-	if c.Paired() {
+// ClusterNames returns the names of the first and the second cluster. Both names are empty unless the key clusters has two entries.
+func (c *Config) ClusterNames() [2]string {
+	if c.TwoWay() {
 		return [2]string{c.Clusters[0].Name, c.Clusters[1].Name}
 	}
-	return c.oneWay
+	return c.oneWayNames
 }
 
-// Named reports whether the two clusters have names.
-func (c *Config) Named() bool { return c.Names() != [2]string{} }
+// HasClusterNames reports whether the configuration gives the two clusters names.
+func (c *Config) HasClusterNames() bool { return c.ClusterNames() != [2]string{} }
 
-// Ledgers returns the indexes of the clusters that have a ledger, which are those that Lockstep mirrors into.
-func (c *Config) Ledgers() []int {
-	if c.Paired() {
+// LedgerClusters returns the indexes of the clusters that have a ledger. These are the clusters that Lockstep mirrors into.
+func (c *Config) LedgerClusters() []int {
+	if c.TwoWay() {
 		return []int{0, 1}
 	}
 	return []int{1}
 }
 
-// ClusterNamed returns the index of one of [Config.Ledgers], or an error that names those that there are.
-func (c *Config) ClusterNamed(name string) (int, error) {
-	names := c.Names()
+// ClusterIndex returns the index of the named cluster, which must have a ledger. For any other name, it returns an error that lists the
+// valid names.
+func (c *Config) ClusterIndex(name string) (int, error) {
+	names := c.ClusterNames()
 	switch i := slices.Index(names[:], name); {
-	case !c.Named():
+	case !c.HasClusterNames():
 		return 0, fmt.Errorf("there is no cluster %q, because the configuration has no key clusters", name)
-	case slices.Contains(c.Ledgers(), i):
+	case slices.Contains(c.LedgerClusters(), i):
 		return i, nil
 	case i >= 0:
 		return 0, fmt.Errorf("cluster %s is read_only, so it has no ledger and no copy: write %s", name, names[1])
-	case !c.Paired():
+	case !c.TwoWay():
 		return 0, fmt.Errorf("there is no cluster %q: write %s", name, names[1])
 	}
 	return 0, fmt.Errorf("there is no cluster %q: write %s or %s", name, names[0], names[1])
 }
 
-// Into returns the configuration of the half that mirrors into one of [Config.Ledgers].
-func (c *Config) Into(i int) *Config {
-	if !c.Paired() {
+// MirroringInto returns the configuration for mirroring into cluster i, which must be one of [Config.LedgerClusters].
+func (c *Config) MirroringInto(i int) *Config {
+	if !c.TwoWay() {
 		return c
 	}
 	out := *c
@@ -88,32 +92,32 @@ func (c *Config) Into(i int) *Config {
 	for j := range out.Mirrors {
 		m := &out.Mirrors[j]
 		m.Source = from.source()
-		if i == 0 { // these were meant for the second cluster
+		if i == 0 { // The settings below apply only to mirroring into the second cluster, so they are reset.
 			def := DefaultMirror()
 			m.ReplicationFactor = 0
 			m.SameOffsets = def.SameOffsets
 			m.Topics.BeginAt = def.Topics.BeginAt
 		}
 		for k := range out.Listeners {
-			out.Listeners[k].Cutover = m.Name
+			out.Listeners[k].FrontMirror = m.Name
 		}
 	}
 	return &out
 }
 
-// withoutDerived returns c without what follows from its clusters.
+// withoutDerived returns a copy of c without the fields that Load has derived from the key clusters.
 func (c *Config) withoutDerived() *Config {
 	out := *c
 	d := c.Destination
 	switch {
-	case c.last.Name != "":
-		out.Clusters = []Cluster{c.last}
+	case c.soleCluster.Name != "":
+		out.Clusters = []Cluster{c.soleCluster}
 		out.Destination = Destination{}
-	case c.oneWay != [2]string{}:
+	case c.oneWayNames != [2]string{}:
 		s := c.Mirrors[0].Source
 		out.Clusters = []Cluster{
-			{Name: c.oneWay[0], Bootstrap: s.Bootstrap, TLS: s.TLS, SASL: s.SASL, ReadOnly: true},
-			{Name: c.oneWay[1], Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL, LedgerReplicationFactor: d.LedgerReplicationFactor},
+			{Name: c.oneWayNames[0], Bootstrap: s.Bootstrap, TLS: s.TLS, SASL: s.SASL, ReadOnly: true},
+			{Name: c.oneWayNames[1], Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL, LedgerReplicationFactor: d.LedgerReplicationFactor},
 		}
 	}
 	if len(out.Clusters) != 2 {
@@ -126,17 +130,17 @@ func (c *Config) withoutDerived() *Config {
 		out.Mirrors[i].Source = Source{}
 	}
 	for i := range out.Listeners {
-		out.Listeners[i].Cutover = ""
+		out.Listeners[i].FrontMirror = ""
 	}
 	return &out
 }
 
-// checkClusters checks a file that has the key clusters, and fills in what follows from it. It returns false if the
-// file's shape is wrong.
-func (c *Config) checkClusters(bad report) bool {
+// checkClusters validates a file that has the key clusters, and sets the fields that are derived from that key. It returns false if the
+// file's structure is wrong, such as the number of clusters or mirrors.
+func (c *Config) checkClusters(bad reportFunc) bool {
 	switch {
 	case len(c.Clusters) == 1 && len(c.Mirrors) == 0 && reflect.ValueOf(c.Destination).IsZero():
-		x := c.Clusters[0] // a migration has left it
+		x := c.Clusters[0] // the only cluster that remains after a migration
 		x.check("clusters[0]", bad)
 		if x.ReadOnly {
 			bad("clusters[0].read_only",
@@ -145,7 +149,7 @@ func (c *Config) checkClusters(bad report) bool {
 		c.Clusters = nil
 		c.Destination = x.destination()
 		if x.ClientLogins == LoginsSwap || slices.ContainsFunc(c.Listeners, func(l Listener) bool { return len(l.At) > 0 }) {
-			c.last = x // the older form has no place for these keys
+			c.soleCluster = x // Destination has no fields for the cluster's name and for client_logins, so the whole entry is kept.
 		}
 		return true
 	case len(c.Clusters) != 2:
@@ -168,7 +172,7 @@ func (c *Config) checkClusters(bad report) bool {
 		bad("mirrors[0].source_admin", "is not needed with clusters, because every instance serves both: remove it")
 	}
 	for i, l := range c.Listeners {
-		if l.Cutover != "" && l.Cutover != c.Mirrors[0].Name {
+		if l.FrontMirror != "" && l.FrontMirror != c.Mirrors[0].Name {
 			bad(fmt.Sprintf("listeners[%d].switch", i), follows)
 		}
 	}
@@ -189,20 +193,20 @@ func (c *Config) checkClusters(bad report) bool {
 		bad("clusters[1].read_only",
 			"Lockstep writes the copy into the second cluster: remove the key, or put the cluster that it only reads first")
 	}
-	*c = *c.Into(1)
+	*c = *c.MirroringInto(1)
 	if !first.ReadOnly {
 		return true
 	}
 	fits := c.checkReadOnly(bad)
-	names := c.Names()
+	names := c.ClusterNames()
 	c.Clusters = nil
-	c.oneWay = names
+	c.oneWayNames = names
 	return fits
 }
 
-// checkReadOnly refuses the keys of a cluster that need a ledger on both. It returns false if there are any, because the checks
-// that follow would give advice on how to complete them.
-func (c *Config) checkReadOnly(report report) (fits bool) {
+// checkReadOnly is called if the first cluster is read_only. It reports each key that needs a ledger on both clusters. It returns false if
+// there is such a key, because the later checks would advise the user on how to complete a key that can't be used.
+func (c *Config) checkReadOnly(report reportFunc) (fits bool) {
 	fits, first := true, c.Clusters[0]
 	bad := func(key, text string) {
 		fits = false
@@ -221,22 +225,23 @@ func (c *Config) checkReadOnly(report report) (fits bool) {
 			bad(fmt.Sprintf("listeners[%d].at", i), "needs a ledger on both clusters")
 		}
 	}
-	if len(c.Mirrors[0].ZeroLoss.Covered()) > 0 {
+	if len(c.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0 {
 		bad("mirrors[0].zero_loss", "needs a ledger on both clusters")
 	}
 	return fits
 }
 
-// checkSite fails if the instance's site is no cluster that it could write into.
+// checkSite returns an error if instance.site is set and is not the name of a cluster that Lockstep mirrors into.
 func (c *Config) checkSite() (err error) {
 	if c.Instance.Site != "" {
-		_, err = c.ClusterNamed(c.Instance.Site)
+		_, err = c.ClusterIndex(c.Instance.Site)
 	}
 	return err
 }
 
-// machineID names an instance after its machine, because all instances of two clusters share one file. It returns "" for a
-// machine without a name of its own: two instances with one id would vouch for each other in a switch.
+// machineID builds an instance id from the site and the host name, because the instances of both sites share one configuration file. It
+// returns "" if the host name is empty or generic, such as localhost. Two instances could then get the same id, and a switch would mistake
+// one instance's acknowledgement for that of both.
 func machineID(site, host string) string {
 	if short, _, _ := strings.Cut(host, "."); short == "" || short == "localhost" || short == "(none)" {
 		return ""

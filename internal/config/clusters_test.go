@@ -22,12 +22,12 @@ mirrors:
 
 func TestClusters(t *testing.T) {
 	c := mustParse(t, twoSites)
-	require.Equal(t, c, c.Into(1))
+	require.Equal(t, c, c.MirroringInto(1))
 	require.Equal(t, Destination{Bootstrap: []string{"b:9092"}, LedgerReplicationFactor: 2}, c.Destination)
 	require.Equal(t, Source{Bootstrap: []string{"a:9092"}, TLS: TLS{Enabled: true}}, c.Mirrors[0].Source)
 	require.NotNil(t, c.FrontOf(&c.Listeners[0]))
 
-	back := c.Into(0)
+	back := c.MirroringInto(0)
 	require.Equal(t, Destination{Bootstrap: []string{"a:9092"}, TLS: TLS{Enabled: true}}, back.Destination)
 	require.Equal(t, []string{"b:9092"}, back.Mirrors[0].Source.Bootstrap)
 	require.Zero(t, back.Mirrors[0].ReplicationFactor, "it was meant for the second cluster")
@@ -41,12 +41,12 @@ func TestClustersNeedARestart(t *testing.T) {
 	c := mustParse(t, twoSites)
 	next := mustParse(t, strings.NewReplacer("a:9092", "c:9092", `".*"`, `"t"`).Replace(twoSites))
 	require.Equal(t, []string{"clusters", "mirrors[dc1].topics.include"}, Changes(c, next))
-	require.Equal(t, c.Mirrors[0].Source, c.Take(next).Mirrors[0].Source)
-	require.Equal(t, []string{"t"}, c.Take(next).Mirrors[0].Topics.Include)
+	require.Equal(t, c.Mirrors[0].Source, c.WithReloadable(next).Mirrors[0].Source)
+	require.Equal(t, []string{"t"}, c.WithReloadable(next).Mirrors[0].Topics.Include)
 
 	renamed := mustParse(t, strings.Replace(twoSites, "dc1", "dc2", 1))
 	require.Equal(t, []string{"clusters"}, Changes(c, renamed))
-	require.Equal(t, c, c.Take(renamed))
+	require.Equal(t, c, c.WithReloadable(renamed))
 }
 
 func TestMistakesInClusters(t *testing.T) {
@@ -123,11 +123,11 @@ mirrors:
     same_offsets: {enabled: true}
 `)
 	c := mustParse(t, readOnly)
-	require.False(t, c.Paired())
-	require.Equal(t, [2]string{"old", "new"}, c.Names())
-	require.False(t, older.Named())
+	require.False(t, c.TwoWay())
+	require.Equal(t, [2]string{"old", "new"}, c.ClusterNames())
+	require.False(t, older.HasClusterNames())
 	nameless := *c
-	nameless.oneWay = [2]string{}
+	nameless.oneWayNames = [2]string{}
 	require.Equal(t, older, &nameless)
 
 	written, err := c.YAML()
@@ -140,16 +140,16 @@ func TestReadOnlyNeedsARestart(t *testing.T) {
 	both := mustParse(t, strings.Replace(readOnly, "read_only: true, ", "", 1))
 	for _, x := range [][2]*Config{{c, both}, {both, c}, {c, mustParse(t, good)}} {
 		require.Equal(t, []string{"clusters"}, Changes(x[0], x[1]))
-		taken := x[0].Take(x[1])
-		require.Equal(t, x[0].Ledgers(), taken.Ledgers())
-		require.Equal(t, x[0].Names(), taken.Names())
+		taken := x[0].WithReloadable(x[1])
+		require.Equal(t, x[0].LedgerClusters(), taken.LedgerClusters())
+		require.Equal(t, x[0].ClusterNames(), taken.ClusterNames())
 		require.Equal(t, x[0].Mirrors, taken.Mirrors)
 	}
 	require.False(t, Reloadable("clusters"))
 
 	next := mustParse(t, strings.NewReplacer("a:9092", "c:9092", `".*"`, `"t"`).Replace(readOnly))
 	require.Equal(t, []string{"clusters", "mirrors[dc1].topics.include"}, Changes(c, next))
-	require.Equal(t, mustParse(t, strings.Replace(readOnly, `".*"`, `"t"`, 1)), c.Take(next))
+	require.Equal(t, mustParse(t, strings.Replace(readOnly, `".*"`, `"t"`, 1)), c.WithReloadable(next))
 }
 
 func TestMistakesWithReadOnly(t *testing.T) {

@@ -15,8 +15,8 @@ func Reloadable(key string) bool {
 	return key == "log.level" || strings.HasPrefix(key, "limits.") || strings.HasPrefix(key, "mirrors[")
 }
 
-// OfMirrors reports whether a change of the key restarts the mirrors.
-func OfMirrors(key string) bool {
+// RestartsMirrors reports whether a change of the key restarts the mirrors.
+func RestartsMirrors(key string) bool {
 	switch key {
 	case "limits.max_frame_bytes", "limits.mirror_memory":
 		return true
@@ -24,12 +24,13 @@ func OfMirrors(key string) bool {
 	if !strings.HasPrefix(key, "mirrors[") {
 		return false
 	}
-	// A running mirror takes these two keys over without a restart.
+	// A running mirror applies a change of these two keys without a restart.
 	return !strings.HasSuffix(key, "].unclean_leader_election") && !strings.HasSuffix(key, "].max_bytes_per_second")
 }
 
-// Take returns next, with the settings that are not [Reloadable] kept from c.
-func (c *Config) Take(next *Config) *Config {
+// WithReloadable returns the configuration that is in force after a reload. The settings that are [Reloadable] come from next, and all
+// other settings come from c.
+func (c *Config) WithReloadable(next *Config) *Config {
 	out := *next
 	out.Listeners = c.Listeners
 	out.Destination = c.Destination
@@ -37,45 +38,45 @@ func (c *Config) Take(next *Config) *Config {
 	out.Instance = c.Instance
 	out.Log.Format = c.Log.Format
 	out.Clusters = c.Clusters
-	out.last = c.last
-	out.oneWay = c.oneWay
+	out.soleCluster = c.soleCluster
+	out.oneWayNames = c.oneWayNames
 	out.UsersFile = c.UsersFile
 	switch {
-	case reshaped(c, next):
-		out.Mirrors = c.Mirrors // the fronts belong to them
-	case c.Named():
+	case clusterSetupDiffers(c, next):
+		out.Mirrors = c.Mirrors // The running fronts refer to the old mirrors.
+	case c.HasClusterNames():
 		out.Mirrors = slices.Clone(next.Mirrors)
-		out.Mirrors[0].Source = c.Mirrors[0].Source // it is one of the clusters
+		out.Mirrors[0].Source = c.Mirrors[0].Source // The source is one of the clusters, and a reload can't change the clusters.
 	}
 	return &out
 }
 
-// reshaped reports whether two configurations differ in how their clusters are set up. A reload can't apply that, so the running
-// mirrors then stay as they are until a restart.
-func reshaped(a, b *Config) bool {
+// clusterSetupDiffers reports whether two configurations differ in how their clusters are set up. A reload can't apply such a change, so
+// the running mirrors keep their configuration until a restart.
+func clusterSetupDiffers(a, b *Config) bool {
 	switch {
-	case a.Paired() != b.Paired():
-		// Only one of them is paired: it mirrors back after a switch, and so has a ledger on both clusters.
+	case a.TwoWay() != b.TwoWay():
+		// Only one of the two configurations mirrors in both directions, and so has a ledger on both clusters.
 		return true
-	case a.Named() != b.Named():
-		// Only one of them gives its two clusters names, such as primary and standby.
+	case a.HasClusterNames() != b.HasClusterNames():
+		// Only one of the two configurations gives its clusters names, such as primary and standby.
 		return true
 	}
-	// A configuration with named clusters has exactly one mirror. The running fronts refer to it by name, so a reload can't rename
-	// it.
-	return a.Named() && a.Mirrors[0].Name != b.Mirrors[0].Name
+	// A configuration with named clusters has exactly one mirror. The running fronts refer to that mirror by name, so a reload can't rename
+	// the mirror.
+	return a.HasClusterNames() && a.Mirrors[0].Name != b.Mirrors[0].Name
 }
 
 // Changes returns the keys in which two configurations differ, in the order of the reference. It identifies mirrors by
 // name, as in mirrors[dc1].acks. An added or removed mirror yields the single key mirrors[dc1].
 func Changes(a, b *Config) []string {
 	var keys []string
-	if reshaped(a, b) {
+	if clusterSetupDiffers(a, b) {
 		return []string{"clusters"}
 	}
 	a = a.withoutDerived()
 	b = b.withoutDerived()
-	differ(reflect.ValueOf(*a), reflect.ValueOf(*b), "", &keys)
+	appendChangedKeys(reflect.ValueOf(*a), reflect.ValueOf(*b), "", &keys)
 	in := func(c *Config, name string) *Mirror {
 		for i := range c.Mirrors {
 			if c.Mirrors[i].Name == name {
@@ -88,7 +89,7 @@ func Changes(a, b *Config) []string {
 		m := &a.Mirrors[i]
 		key := "mirrors[" + a.Mirrors[i].Name + "]"
 		if n := in(b, m.Name); n != nil {
-			differ(reflect.ValueOf(*m), reflect.ValueOf(*n), key+".", &keys)
+			appendChangedKeys(reflect.ValueOf(*m), reflect.ValueOf(*n), key+".", &keys)
 		} else {
 			keys = append(keys, key)
 		}
@@ -101,7 +102,7 @@ func Changes(a, b *Config) []string {
 	return keys
 }
 
-func differ(a, b reflect.Value, prefix string, keys *[]string) {
+func appendChangedKeys(a, b reflect.Value, prefix string, keys *[]string) {
 	t := a.Type()
 	for i := range t.NumField() {
 		f := t.Field(i)
@@ -111,9 +112,9 @@ func differ(a, b reflect.Value, prefix string, keys *[]string) {
 		key := prefix + f.Tag.Get("yaml")
 		switch {
 		case f.Type.Kind() == reflect.Struct && f.Type != reflect.TypeFor[PortRange]():
-			differ(a.Field(i), b.Field(i), key+".", keys)
+			appendChangedKeys(a.Field(i), b.Field(i), key+".", keys)
 		case isCollection(f.Type) && a.Field(i).Len() == 0 && b.Field(i).Len() == 0:
-			// A nil slice or map is as good as an empty one, although DeepEqual tells them apart.
+			// A nil slice or map counts as equal to an empty one, although DeepEqual treats them as different.
 		case !reflect.DeepEqual(a.Field(i).Interface(), b.Field(i).Interface()):
 			*keys = append(*keys, key)
 		}
@@ -123,8 +124,8 @@ func differ(a, b reflect.Value, prefix string, keys *[]string) {
 // isCollection reports whether t is a slice or a map.
 func isCollection(t reflect.Type) bool { return t.Kind() == reflect.Slice || t.Kind() == reflect.Map }
 
-// Fingerprint returns, by key, a short digest of each setting that affects the mirror's result on the destination.
-// These must be equal on all instances of one destination, while file paths and credentials may differ.
+// Fingerprint returns, by key, a short digest of each setting that affects what the mirror writes to the destination. All instances of one
+// destination must have the same digests. File paths and credentials may differ between instances, and are not included.
 func (m *Mirror) Fingerprint() map[string]string {
 	bootstrap := slices.Sorted(slices.Values(m.Source.Bootstrap))
 	out := map[string]string{}
@@ -147,7 +148,8 @@ func (m *Mirror) Fingerprint() map[string]string {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", fmt.Sprint(v)))
 		out[key] = hex.EncodeToString(sum[:4])
 	}
-	// Defaults are left out, so that releases without these keys compare as equal.
+	// The following keys are included only if they differ from their defaults. So an older release that doesn't have these keys computes
+	// the same fingerprint.
 	if m.Topics.SourceIDs == SourceIDsAll {
 		out["topics.source_ids"] = string(SourceIDsAll)
 	}
@@ -155,11 +157,11 @@ func (m *Mirror) Fingerprint() map[string]string {
 		sum := sha256.Sum256(fmt.Append(nil, m.SameOffsets))
 		out["same_offsets"] = hex.EncodeToString(sum[:4])
 	}
-	if z := m.ZeroLoss; len(z.Covered()) > 0 {
-		sum := sha256.Sum256(fmt.Appendf(nil, "%q %s %t", z.Covered(), z.WithoutStandby, z.Transactions))
+	if z := m.ZeroLoss; len(z.ProtectedTopics()) > 0 {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q %s %t", z.ProtectedTopics(), z.WithoutStandby, z.Transactions))
 		out["zero_loss"] = hex.EncodeToString(sum[:4])
 	}
-	if m.Topics.BeginAt.Late() {
+	if m.Topics.BeginAt.SkipsRecords() {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q", m.Topics.BeginFor))
 		out["topics.begin_at"] = string(m.Topics.BeginAt)
 		out["topics.begin_for"] = hex.EncodeToString(sum[:4])

@@ -5,8 +5,10 @@ package config
 
 import "time"
 
-// Config is the whole file. A field's tag "yaml" is its key, "also" lists other names for that key, and "doc" is its
-// text in the reference. Default returns the defaults.
+// Config is the content of Lockstep's YAML configuration file. [Default] returns the defaults.
+//
+// In Config and the types of its fields, the tag "yaml" gives a field's key, the tag "also" lists other names for that key, and the tag
+// "doc" is the key's text in the reference.
 type Config struct {
 	Listeners   []Listener  `yaml:"listeners" doc:"Where clients connect; [listeners.md](../how-to/listeners.md) has examples."`
 	Clusters    []Cluster   `yaml:"clusters" doc:"The two clusters, first the one that has the clients at the beginning. At the end of a migration, one is left and no mirror."`
@@ -18,12 +20,16 @@ type Config struct {
 	Limits      Limits      `yaml:"limits" doc:"Bounds on memory, connections and time."`
 	Log         Log         `yaml:"log" doc:"Logging, to standard error."`
 
-	// Load leaves Clusters empty unless the two follow each other. These keep what the other fields have no place for.
-	last   Cluster   // see Sides
-	oneWay [2]string // see Names
+	// Load leaves Clusters empty unless Lockstep can mirror in both directions. The next two fields then keep the parts of the key clusters
+	// that fit into no other field.
+	// soleCluster is the only entry of the key clusters after a migration. It is set only if logins are swapped or a listener has the key
+	// "at".
+	soleCluster Cluster
+	oneWayNames [2]string // the names of the two clusters, if the first cluster is read_only
 }
 
-// Listener is one bootstrap address and the addresses of the brokers behind it.
+// Listener is the configuration of one address at which Kafka clients bootstrap through Lockstep. It includes the ports or host names at
+// which those clients reach the individual brokers.
 type Listener struct {
 	Address           string            `yaml:"address" doc:"host:port at which clients bootstrap."`
 	AdvertisedHost    string            `yaml:"advertised_host" doc:"Host that clients are told for every broker. Default: that of address. Not with sni."`
@@ -34,20 +40,21 @@ type Listener struct {
 	ProxyProtocol     ProxyProtocol     `yaml:"proxy_protocol" doc:"off (default), allowed or required: a PROXY header, v1 or v2, tells the client's address. Anyone can claim any address by it, so let only the load balancer connect."`
 	BrokerCertificate BrokerCertificate `yaml:"broker_certificate" doc:"One certificate that the brokers see [for all clients of this listener](../how-to/listeners.md#brokers-that-demand-client-certificates)."`
 	ClientIdentity    ClientIdentity    `yaml:"client_identity" doc:"An authority with which Lockstep [shows the brokers each client's subject](../how-to/listeners.md#keep-each-clients-identity)."`
-	Cutover           string            `yaml:"switch" also:"cutover" doc:"The mirror whose front this listener is. Default: it always shows the destination."`
+	FrontMirror       string            `yaml:"switch" also:"cutover" doc:"The mirror whose front this listener is. Default: it always shows the destination."`
 	CloseAtSwitch     bool              `yaml:"close_at_switch" doc:"A switch closes all connections, so that clients agree on API versions anew, and wait longer. Default: only those that can't stay open, as with SASL."`
 
 	At map[string]BrokerListener `yaml:"at" doc:"[Another listener of the brokers](../how-to/logins.md#several-kinds-of-login) for these clients, at the cluster of this name."`
 }
 
-// SNI gives each broker a host name instead of a port.
+// SNI is the configuration of a listener that serves all brokers on one port. Each broker gets a host name of its own, which clients send
+// in the TLS handshake (Server Name Indication).
 type SNI struct {
 	BootstrapHost  string `yaml:"bootstrap_host" doc:"Name that clients use for bootstrap."`
 	BrokerHost     string `yaml:"broker_host" doc:"The brokers' names, as broker-%d.kafka.example. DNS and the certificate must cover them."`
 	AdvertisedPort int    `yaml:"advertised_port" doc:"Port that clients are told. 0: the port of address."`
 }
 
-// ListenerTLS configures TLS for clients' connections.
+// ListenerTLS holds the TLS settings for the connections that clients open to one of Lockstep's listeners.
 type ListenerTLS struct {
 	Enabled      bool       `yaml:"enabled" doc:"Accept TLS, and nothing else."`
 	CertFile     string     `yaml:"cert_file" doc:"The certificate, followed by its chain."`
@@ -65,7 +72,8 @@ type BrokerCertificate struct {
 	KeyFile  string `yaml:"key_file" doc:"Its key."`
 }
 
-// Destination is the cluster behind the proxy.
+// Destination holds the addresses and the login with which Lockstep connects to the cluster that mirrors write into. The proxy serves
+// clients from this cluster.
 type Destination struct {
 	Bootstrap               []string `yaml:"bootstrap" doc:"host:port of some of its brokers."`
 	TLS                     TLS      `yaml:"tls" doc:"Its TLS."`
@@ -73,21 +81,22 @@ type Destination struct {
 	LedgerReplicationFactor int      `yaml:"ledger_replication_factor" doc:"As in clusters."`
 }
 
-// Source is the cluster that a mirror reads.
+// Source holds the addresses and the login with which Lockstep connects to the cluster that a mirror copies from.
 type Source struct {
 	Bootstrap []string `yaml:"bootstrap" doc:"host:port of some of its brokers."`
 	TLS       TLS      `yaml:"tls" doc:"Its TLS."`
 	SASL      SASL     `yaml:"sasl" doc:"Lockstep's login."`
 }
 
-// SourceAdmin leads to the Lockstep that stands in front of a mirror's source.
+// SourceAdmin holds the address and the token file for the admin API of another Lockstep installation, which is the proxy of a mirror's
+// source cluster.
 type SourceAdmin struct {
 	Address   string `yaml:"address" doc:"Its admin address, as host:port or as an http or https URL."`
 	TokenFile string `yaml:"token_file" doc:"File that holds its admin token."`
 	Mirror    string `yaml:"mirror" doc:"Its name for the mirror that copies from here. Default: the name of this mirror."`
 }
 
-// TLS configures the connections that Lockstep opens.
+// TLS holds the TLS settings for the connections that Lockstep opens to a cluster.
 type TLS struct {
 	Enabled            bool       `yaml:"enabled" doc:"Use TLS."`
 	CAFile             string     `yaml:"ca_file" doc:"The authorities to trust. Default: the system's."`
@@ -101,7 +110,8 @@ type TLS struct {
 	CipherSuites       []string   `yaml:"cipher_suites" doc:"As in a listener."`
 }
 
-// SASL says where to find credentials. The configuration itself never holds a secret.
+// SASL holds the settings with which Lockstep logs in at a cluster: the SASL mechanism, and where to find the credentials. The
+// configuration itself never contains a secret.
 type SASL struct {
 	Mechanism    string   `yaml:"mechanism" doc:"PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI or AWS_MSK_IAM. Empty: no SASL."`
 	Username     string   `yaml:"username" doc:"User name for PLAIN and SCRAM, or the principal for GSSAPI."`
@@ -112,7 +122,7 @@ type SASL struct {
 	Kerberos     Kerberos `yaml:"kerberos" doc:"Where the tickets of GSSAPI come from."`
 }
 
-// OAuth is where a token comes from.
+// OAuth holds the settings for a SASL/OAUTHBEARER login. They say where Lockstep gets the token: from a file, or from a token endpoint.
 type OAuth struct {
 	TokenFile        string            `yaml:"token_file" doc:"File with a token that somebody else renews."`
 	TokenURL         string            `yaml:"token_url" doc:"Or an endpoint for client_credentials; https, or http on this machine."`
@@ -125,13 +135,14 @@ type OAuth struct {
 	Extensions       map[string]string `yaml:"extensions" doc:"SASL extensions for the broker (KIP-342), as logicalCluster: lkc-1."`
 }
 
-// AWS is where AWS keys come from.
+// AWS holds the settings for an AWS_MSK_IAM login. They say from which credentials file or profile Lockstep gets the AWS keys.
 type AWS struct {
 	CredentialsFile string `yaml:"credentials_file" doc:"File in the format of AWS's shared credentials."`
 	Profile         string `yaml:"profile" doc:"Its section, or a profile of the SDK's shared files, which may assume a role."`
 }
 
-// Mirror is a named source with its filters.
+// Mirror is the configuration of one mirror: its name, its source cluster, which topics, groups, configs and ACLs it copies, and its
+// tuning.
 type Mirror struct {
 	Name                   string      `yaml:"name" doc:"Unique name: letters, digits, dot, dash, underscore."`
 	Source                 Source      `yaml:"source" doc:"The cluster to read."`
@@ -159,12 +170,13 @@ type Mirror struct {
 	RetryBackoffMax        Duration    `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int         `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
 	SpoolMaxBytes          Bytes       `yaml:"spool_max_bytes" doc:"How much of one partition may wait behind an open transaction. At least 1MiB."`
-	WatchAfterStop         Duration    `yaml:"watch_after_failover" also:"watch_after_stop" doc:"How long after a failover Lockstep counts late records. 0: not at all."`
+	WatchAfterFailover     Duration    `yaml:"watch_after_failover" also:"watch_after_stop" doc:"How long after a failover Lockstep counts late records. 0: not at all."`
 
-	of string // see Whole
+	parentName string // If this Mirror represents a wave, parentName is the name of the mirror that contains the wave.
 }
 
-// Topics selects topics by regular expressions.
+// Topics is the part of a mirror's configuration that selects the topics to copy, by regular expressions. It also says where their copies
+// begin, and what happens to excluded and deleted topics.
 type Topics struct {
 	Include     []string  `yaml:"include" doc:"Expressions for the topics to mirror."`
 	Exclude     []string  `yaml:"exclude" doc:"Those to leave out."`
@@ -175,13 +187,15 @@ type Topics struct {
 	BeginFor    []string  `yaml:"begin_for" doc:"Expressions for the topics to which that applies."`
 }
 
-// Configs selects topic configs by regular expressions.
+// Configs is the part of a mirror's configuration that selects, by regular expressions, which topic and group configs are copied to the
+// destination.
 type Configs struct {
 	Include []string `yaml:"include" doc:"Expressions for their keys. [Those that a mirror needs](topics.md#configs) are set in any case."`
 	Exclude []string `yaml:"exclude" doc:"Those to leave out."`
 }
 
-// ACLs selects the source's ACLs by regular expressions.
+// ACLs is the part of a mirror's configuration that selects, by regular expressions, which of the source's ACLs are copied to the
+// destination.
 type ACLs struct {
 	Enabled           bool     `yaml:"enabled" doc:"Copy them, and remove copies that the source no longer has."`
 	DryRun            bool     `yaml:"dry_run" doc:"Change nothing: lockstep acls shows what would be."`
@@ -191,7 +205,7 @@ type ACLs struct {
 	WritesAtOnce      bool     `yaml:"writes_at_once" doc:"Also copy rules that allow changes before their topics are failed over. Clients that bypass the proxy can then write."`
 }
 
-// Groups selects consumer groups whose committed offsets are carried over.
+// Groups is the part of a mirror's configuration that selects the consumer groups whose committed offsets are copied to the destination.
 type Groups struct {
 	Enabled  bool     `yaml:"enabled" doc:"Carry [offsets](groups.md) and configs over."`
 	Include  []string `yaml:"include" doc:"Expressions for the groups."`
@@ -199,7 +213,7 @@ type Groups struct {
 	Interval Duration `yaml:"interval" doc:"How often all groups and rights are compared; single commits follow sooner. At least 1s."`
 }
 
-// Admin is the HTTP endpoint.
+// Admin is the configuration of an instance's HTTP server, which serves the status page, the metrics, the health checks and the admin API.
 type Admin struct {
 	Address       string `yaml:"address" doc:"host:port of the page, the metrics and the API. Empty: none. Anything but loopback needs token_file."`
 	TokenFile     string `yaml:"token_file" doc:"File with a bearer token that every request but /livez and /readyz must carry."`
@@ -207,14 +221,15 @@ type Admin struct {
 	HealthAddress string `yaml:"health_address" doc:"host:port for load balancers, which answers only /livez and /readyz and needs no token. Empty: none."`
 }
 
-// Instance names this process.
+// Instance holds the settings of this Lockstep process: its id, its site, and the session timeout after which another instance takes over
+// its work.
 type Instance struct {
 	ID             string   `yaml:"id" doc:"A name that outlives a restart. Default: LOCKSTEP_INSTANCE_ID, or the site and the host name; without clusters, a random one."`
 	Site           string   `yaml:"site" doc:"The cluster next to this instance, which writes the copy only into that one. Default: LOCKSTEP_SITE. Without either it writes into both."`
 	SessionTimeout Duration `yaml:"session_timeout" doc:"After this time without a heartbeat another instance takes over. Within the destination's group.min/max.session.timeout.ms."`
 }
 
-// Limits bounds the process's memory, connections and waits.
+// Limits holds the configured limits on an instance's memory, client connections and timeouts.
 type Limits struct {
 	MaxFrameBytes         Bytes    `yaml:"max_frame_bytes" doc:"Largest request or rewritten answer; a larger frame closes its connection."`
 	MaxConnections        int      `yaml:"max_connections" doc:"Client connections at once."`
@@ -232,7 +247,7 @@ type Limits struct {
 	DrainDelay            Duration `yaml:"drain_delay" doc:"On SIGTERM, clients are accepted for this long while /readyz says no."`
 }
 
-// Log sets up logging.
+// Log holds the level and the format of the process's log messages.
 type Log struct {
 	Level  string `yaml:"level" doc:"debug, info, warn or error."`
 	Format string `yaml:"format" doc:"text or json."`
@@ -260,7 +275,7 @@ func Default() Config {
 	}
 }
 
-// DefaultMirror has the defaults of one entry of mirrors.
+// DefaultMirror returns the defaults for one entry of the key mirrors.
 func DefaultMirror() Mirror {
 	return Mirror{
 		Topics: Topics{
@@ -275,7 +290,7 @@ func DefaultMirror() Mirror {
 		CopyQuotas:             CopyQuotasWithACLs,
 		Groups:                 Groups{Enabled: true, Include: []string{".*"}, Interval: Duration(time.Minute)},
 		SameOffsets:            SameOffsets{Room: 50_000_000},
-		ZeroLoss:               ZeroLoss{WithoutStandby: Hold},
+		ZeroLoss:               ZeroLoss{WithoutStandby: WithoutStandbyHold},
 		BumpStep:               1000,
 		Acks:                   AcksAll,
 		FetchMaxBytes:          16 << 20,
@@ -288,6 +303,6 @@ func DefaultMirror() Mirror {
 		RetryBackoffMax:        Duration(300 * time.Second),
 		RetryAttempts:          20,
 		SpoolMaxBytes:          64 << 30,
-		WatchAfterStop:         Duration(7 * 24 * time.Hour),
+		WatchAfterFailover:     Duration(7 * 24 * time.Hour),
 	}
 }

@@ -12,29 +12,30 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// decoder fills a Config from the YAML library's syntax tree. The library's own
-// decoder guesses a value's type from its spelling, which turns the user name 007
-// into "7". Here the key decides how its text is read.
+// decoder converts the syntax tree of a YAML file into a Config or a UsersFile. It replaces the YAML library's decoder, which guesses a
+// value's type from its spelling, and so turns the user name 007 into "7". This decoder parses each value according to the type of its
+// field.
 type decoder struct {
 	anchors map[string]ast.Node
 	aliases map[*ast.AliasNode]ast.Node
 	steps   int
 }
 
-// maxSteps bounds the work on a file whose aliases multiply or refer to themselves.
+// maxSteps limits the decoder's work on a file whose aliases expand to very many values or refer to themselves.
 const maxSteps = 500_000
 
-// parsed is a setting that reads itself from text.
-type parsed interface{ parse(text string) error }
+// textParser is implemented by the types of settings that parse their own value from the text in the YAML file, such as sizes and
+// durations.
+type textParser interface{ parse(text string) error }
 
-// entry is a value with the key and the line that errors name.
+// entry is one value of a YAML file, together with its key and its line number for error messages.
 type entry struct {
 	key   string
 	line  int
 	value ast.Node
 }
 
-func (e entry) bad(format string, args ...any) error {
+func (e entry) errorf(format string, args ...any) error {
 	return fmt.Errorf("line %d: %s: %s", e.line, e.key, fmt.Sprintf(format, args...))
 }
 
@@ -56,7 +57,7 @@ func decode[T Config | UsersFile](f *ast.File, c *T) error {
 	}
 	d := &decoder{anchors: map[string]ast.Node{}, aliases: map[*ast.AliasNode]ast.Node{}}
 	ast.Walk(d, body)
-	return d.into(entry{"file", nodeLine(body), body}, reflect.ValueOf(c).Elem())
+	return d.decodeValue(entry{"file", nodeLine(body), body}, reflect.ValueOf(c).Elem())
 }
 
 // Visit binds each alias to the nearest anchor above it.
@@ -70,7 +71,7 @@ func (d *decoder) Visit(n ast.Node) ast.Visitor {
 	return d
 }
 
-// resolve looks through anchors, aliases and tags.
+// resolve follows anchors, aliases and tags, and returns the entry with the value that they lead to.
 func (d *decoder) resolve(e entry) (entry, error) {
 	for d.steps++; d.steps < maxSteps; d.steps++ {
 		switch n := e.value.(type) {
@@ -82,60 +83,61 @@ func (d *decoder) resolve(e entry) (entry, error) {
 			e.value = n.Value
 		case *ast.TagNode:
 			if !oneOf(n.Start.Value, "!!str", "!!int", "!!float", "!!bool", "!!null", "!!seq", "!!map") {
-				return e, e.bad("YAML takes a value that begins with ! for a tag: put it in quotes")
+				return e, e.errorf("YAML takes a value that begins with ! for a tag: put it in quotes")
 			}
 			e.value = n.Value
 		case *ast.AliasNode:
 			e.value = d.aliases[n]
 			if e.value == nil {
-				return e, e.bad("YAML takes a value that begins with * for an alias, " +
+				return e, e.errorf("YAML takes a value that begins with * for an alias, " +
 					"and no such anchor is above it (the expression for any text is \".*\")")
 			}
 		default:
 			return e, nil
 		}
 	}
-	return e, e.bad("the aliases here refer to themselves or expand to too many values")
+	return e, e.errorf("the aliases here refer to themselves or expand to too many values")
 }
 
-// into reads a value. A key without a value keeps its default.
-func (d *decoder) into(e entry, v reflect.Value) error {
+// decodeValue decodes the entry's value into v. If the key has no value, v keeps its default.
+func (d *decoder) decodeValue(e entry, v reflect.Value) error {
 	e, err := d.resolve(e)
 	if err != nil || e.value == nil || e.value.Type() == ast.NullType {
 		return err
 	}
-	if _, own := v.Addr().Interface().(parsed); !own {
+	if _, own := v.Addr().Interface().(textParser); !own {
 		switch v.Kind() {
 		case reflect.Struct, reflect.Map:
-			return d.keys(e, v)
+			return d.decodeMapping(e, v)
 		case reflect.Slice:
-			return d.list(e, v)
+			return d.decodeList(e, v)
 		}
 	}
 	if _, ok := e.value.(ast.ScalarNode); !ok {
-		return e.bad("it takes a single value, not a list or keys: put text with brackets, braces or a colon in quotes")
+		return e.errorf("it takes a single value, not a list or keys: put text with brackets, braces or a colon in quotes")
 	}
 	text := e.value.GetToken().Value
-	if addressKey(e.key) {
-		text, err = expand(text)
+	if isAddressKey(e.key) {
+		text, err = expandEnv(text)
 	}
 	if err == nil {
 		err = setScalar(text, v)
 	}
 	if err != nil {
-		return e.bad("%v", err)
+		return e.errorf("%v", err)
 	}
 	return nil
 }
 
-func (d *decoder) list(e entry, v reflect.Value) error {
+func (d *decoder) decodeList(e entry, v reflect.Value) error {
 	seq, ok := e.value.(*ast.SequenceNode)
-	if _, single := e.value.(ast.ScalarNode); single && e.key == "bootstrap" { // as in bootstrap.servers
+	if _, single := e.value.(ast.ScalarNode); single && e.key == "bootstrap" {
+		// The key bootstrap also accepts a single string, as Kafka's bootstrap.servers does.
 		seq = &ast.SequenceNode{Values: []ast.Node{e.value}}
 		ok = true
 	}
 	if !ok {
-		return e.bad("it is a list: write [VALUE, …], or each value on a line of its own after a dash")
+		return e.errorf("it is a list: write [VALUE, …], or each value on a line of its own after a dash")
 	}
 	v.Set(reflect.MakeSlice(v.Type(), len(seq.Values), len(seq.Values)))
 	for i, n := range seq.Values {
@@ -149,18 +151,18 @@ func (d *decoder) list(e entry, v reflect.Value) error {
 				*item = t.Value // a topic may be called null
 			}
 		}
-		if err := d.into(entry{e.key, nodeLine(n), n}, v.Index(i)); err != nil {
+		if err := d.decodeValue(entry{e.key, nodeLine(n), n}, v.Index(i)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// maxMergeDepth ends a merge (<<) that includes itself.
+// maxMergeDepth limits the nesting of YAML merges (<<), so that a merge that includes itself causes an error.
 const maxMergeDepth = 32
 
-// entries returns the keys of a mapping, followed by those that it merges in.
-// The first entry for a key counts.
+// entries returns a mapping's own entries, followed by the entries that it merges in with <<. If a key occurs twice, the caller must use
+// the first entry.
 func (d *decoder) entries(e entry, depth int) ([]entry, error) {
 	e, err := d.resolve(e)
 	m, ok := e.value.(ast.MapNode)
@@ -168,9 +170,9 @@ func (d *decoder) entries(e entry, depth int) ([]entry, error) {
 	case err != nil:
 		return nil, err
 	case depth > maxMergeDepth:
-		return nil, e.bad("this merge includes itself")
+		return nil, e.errorf("this merge includes itself")
 	case !ok:
-		return nil, e.bad("it has keys of its own: write them below it, indented, with a space after each colon")
+		return nil, e.errorf("it has keys of its own: write them below it, indented, with a space after each colon")
 	}
 	var own, merged []entry
 	for it := m.MapRange(); it.Next(); {
@@ -197,7 +199,7 @@ func (d *decoder) entries(e entry, depth int) ([]entry, error) {
 	return append(own, merged...), nil
 }
 
-func (d *decoder) keys(e entry, v reflect.Value) error {
+func (d *decoder) decodeMapping(e entry, v reflect.Value) error {
 	all, err := d.entries(e, 0)
 	if err != nil {
 		return err
@@ -208,8 +210,8 @@ func (d *decoder) keys(e entry, v reflect.Value) error {
 	seen := map[string]bool{}
 	set := map[string]bool{}
 	for i, x := range all {
-		if i > 0 && restOfPasted(all[i-1], x, v.Type()) {
-			return all[i-1].bad("its value is followed by a comma and something that is no key: it takes a name, in quotes if that has a comma")
+		if i > 0 && isRestOfPastedSecret(all[i-1], x, v.Type()) {
+			return all[i-1].errorf("its value is followed by a comma and something that is no key: it takes a name, in quotes if that has a comma")
 		}
 		if seen[x.key] {
 			continue
@@ -217,10 +219,10 @@ func (d *decoder) keys(e entry, v reflect.Value) error {
 		seen[x.key] = true
 		if v.Kind() == reflect.Map {
 			item := reflect.New(v.Type().Elem()).Elem()
-			err = d.into(x, item)
+			err = d.decodeValue(x, item)
 			v.SetMapIndex(reflect.ValueOf(x.key), item)
 		} else {
-			err = d.field(x, v, set)
+			err = d.decodeField(x, v, set)
 		}
 		if err != nil {
 			return err
@@ -229,20 +231,20 @@ func (d *decoder) keys(e entry, v reflect.Value) error {
 	return nil
 }
 
-// field reads one key of a struct. set holds the fields that were read already,
-// perhaps under another of their names (the tag "also").
-func (d *decoder) field(e entry, v reflect.Value, set map[string]bool) error {
+// decodeField decodes one key into its field of the struct v. The map set contains the fields that are already decoded, possibly under
+// another name from the tag "also".
+func (d *decoder) decodeField(e entry, v reflect.Value, set map[string]bool) error {
 	f, ok := fieldFor(v.Type(), e.key)
 	if !ok {
-		return unknownKey(e, v.Type())
+		return unknownKeyError(e, v.Type())
 	}
 	to := v.FieldByIndex(f.Index)
 	before := to.Interface()
-	if err := d.into(e, to); err != nil {
+	if err := d.decodeValue(e, to); err != nil {
 		return err
 	}
 	if set[f.Name] && !reflect.DeepEqual(before, to.Interface()) {
-		return e.bad("%s is set under two names with different values: keep one", f.Tag.Get("yaml"))
+		return e.errorf("%s is set under two names with different values: keep one", f.Tag.Get("yaml"))
 	}
 	set[f.Name] = true
 	return nil
@@ -257,34 +259,34 @@ func fieldFor(t reflect.Type, key string) (reflect.StructField, bool) {
 	return reflect.StructField{}, false
 }
 
-// unknownKey names the key that was probably meant. It never repeats the value,
+// unknownKeyError returns the error for an unknown key, and suggests the key that was probably meant. The error never contains the value,
 // which may be a secret.
-func unknownKey(e entry, t reflect.Type) error {
+func unknownKeyError(e entry, t reflect.Type) error {
 	has := func(key string) bool {
 		_, ok := fieldFor(t, key)
 		return ok
 	}
 	if key, _, glued := strings.Cut(e.key, ":"); glued {
 		e.key = key
-		return e.bad("put a space after the colon")
+		return e.errorf("put a space after the colon")
 	}
 	usual := strings.NewReplacer("-", "_", ".", "_", " ", "_").Replace(strings.ToLower(e.key))
 	switch {
 	case has(usual + "_env"):
-		return e.bad("unknown key: secrets do not belong in this file: "+
+		return e.errorf("unknown key: secrets do not belong in this file: "+
 			"name a file that holds it with %s_file, or an environment variable with %s_env", usual, usual)
 	case has(usual + "_file"):
-		return e.bad("unknown key: name a file that holds it with %s_file", usual)
+		return e.errorf("unknown key: name a file that holds it with %s_file", usual)
 	case has(usual):
-		return e.bad("unknown key: write %s", usual)
+		return e.errorf("unknown key: write %s", usual)
 	case usual == "password":
-		return e.bad("unknown key: name a file that holds the password with password_file, below sasl")
+		return e.errorf("unknown key: name a file that holds the password with password_file, below sasl")
 	}
-	return e.bad("unknown key: remove it or correct its spelling (docs/reference/config.md has every key)")
+	return e.errorf("unknown key: remove it or correct its spelling (docs/reference/config.md has every key)")
 }
 
 func setScalar(text string, v reflect.Value) error {
-	if p, ok := v.Addr().Interface().(parsed); ok {
+	if p, ok := v.Addr().Interface().(textParser); ok {
 		return p.parse(text)
 	}
 	switch v.Kind() {
@@ -297,7 +299,7 @@ func setScalar(text string, v reflect.Value) error {
 		}
 		v.SetBool(oneOf(word, "true", "yes", "on"))
 	default:
-		n, err := wholeNumber(strings.TrimSpace(text))
+		n, err := parseWholeNumber(strings.TrimSpace(text))
 		// A number may be too large for this field, or even for 64 bits.
 		overflowsField := err == nil && v.OverflowInt(n)
 		if overflowsField || errors.Is(err, strconv.ErrRange) {
@@ -311,9 +313,9 @@ func setScalar(text string, v reflect.Value) error {
 	return nil
 }
 
-// wholeNumber reads 010 as ten, as YAML 1.2 does. It takes 3.0 and 1e+06, which
-// templating tools write, but not 1.000, which may mean one or a thousand.
-func wholeNumber(text string) (int64, error) {
+// parseWholeNumber parses an integer. It reads 010 as ten, as YAML 1.2 does. It accepts 3.0 and 1e+06, which templating tools write. It
+// rejects 1.000, which may mean one or a thousand.
+func parseWholeNumber(text string) (int64, error) {
 	text = strings.ReplaceAll(text, "_", "")
 	if strings.ContainsAny(text, "xob") {
 		return strconv.ParseInt(text, 0, 64)

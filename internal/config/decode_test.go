@@ -19,7 +19,7 @@ func TestTextStaysAsTyped(t *testing.T) {
 	walk = func(typ reflect.Type, shape string, get func(*Config) reflect.Value) {
 		within := func(inner string) string { return strings.Replace(shape, "@", inner, 1) }
 		switch {
-		case reflect.PointerTo(typ).Implements(reflect.TypeFor[parsed]()):
+		case reflect.PointerTo(typ).Implements(reflect.TypeFor[textParser]()):
 		case typ.Kind() == reflect.Struct:
 			for f := range typ.Fields() {
 				if !f.IsExported() {
@@ -71,7 +71,7 @@ func TestSwitchesNumbersAndDays(t *testing.T) {
 		require.Equal(t, want, with("retry_attempts: "+text).RetryAttempts, text)
 	}
 	for text, want := range map[string]time.Duration{"": 168 * time.Hour, "0": 0, "2d": 48 * time.Hour, "90m": 90 * time.Minute} {
-		require.Equal(t, want, with("watch_after_stop: "+text).WatchAfterStop.Std(), text)
+		require.Equal(t, want, with("watch_after_stop: "+text).WatchAfterFailover.Std(), text)
 	}
 }
 
@@ -154,7 +154,7 @@ func FuzzParse(f *testing.F) {
 			require.NotContains(t, err.Error(), "Go struct")
 			return
 		}
-		require.Empty(t, c.problems())
+		require.Empty(t, c.validate())
 	})
 }
 

@@ -14,7 +14,7 @@ func TestOnlyTheCopyOfAMigrationIsUnused(t *testing.T) {
 		"standby":     func(c *Config, _ *Mirror) { c.Clusters = []Cluster{{Name: "primary"}, {Name: "standby"}} },
 		"zero loss":   func(_ *Config, m *Mirror) { m.ZeroLoss.Transactions = true },
 	} {
-		c := &Config{Listeners: []Listener{{Cutover: "m"}}}
+		c := &Config{Listeners: []Listener{{FrontMirror: "m"}}}
 		m := &Mirror{Name: "m", SameOffsets: SameOffsets{Enabled: true}}
 		change(c, m)
 		require.Equal(t, name == "migration", c.CopyIsUnused(m), name)

@@ -13,10 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// plainText undoes what editors do to a file: its encoding, its line ends and
-// white space at the ends of lines. It refuses characters outside comments that
-// look like something else, because a topic expression with one matches nothing.
-func plainText(b []byte, limit entryLimit) (string, error) {
+// normaliseText converts a file to UTF-8 with Unix line ends, and removes white space at the ends of lines. It rejects invisible and
+// look-alike characters outside comments, because a topic expression with such a character would match nothing.
+func normaliseText(b []byte, limit entryLimit) (string, error) {
 	text := strings.ToValidUTF8(string(textfile.UTF8(b)), string(utf8.RuneError))
 	text = strings.TrimSuffix(text, "\x1a") // `copy a+b` on Windows appends Ctrl-Z
 	lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), "\n")
@@ -25,7 +24,7 @@ func plainText(b []byte, limit entryLimit) (string, error) {
 	}
 	text = strings.Join(lines, "\n")
 	tokens := lexer.Tokenize(text)
-	if err := cmp.Or(checkShape(tokens, limit), checkPasted(tokens)); err != nil {
+	if err := cmp.Or(checkFileLimits(tokens, limit), checkPasted(tokens)); err != nil {
 		return "", err
 	}
 	for _, t := range tokens {
@@ -35,11 +34,11 @@ func plainText(b []byte, limit entryLimit) (string, error) {
 	}
 	for i, line := range lines {
 		if strings.HasPrefix(strings.TrimLeft(line, " \t"), "#") {
-			continue // the lexer reports no comments behind a syntax error
+			continue // The lexer reports no comments after a syntax error, so comment lines are skipped here.
 		}
 		before := ' '
 		for column, r := range []rune(line) {
-			if what := misleading(before, r); what != "" {
+			if what := describeMisleading(before, r); what != "" {
 				return "", fmt.Errorf("line %d, column %d: %s", i+1, column+1, what)
 			}
 			before = r
@@ -48,8 +47,9 @@ func plainText(b []byte, limit entryLimit) (string, error) {
 	return text, nil
 }
 
-// misleading describes a character that is not what it seems, or returns "".
-func misleading(before, r rune) string {
+// describeMisleading returns an error text if the character r is invisible, invalid or a typographic quotation mark. Otherwise it returns
+// "".
+func describeMisleading(before, r rune) string {
 	switch {
 	case r == utf8.RuneError:
 		return "this character is not valid UTF-8: save the file as UTF-8"

@@ -8,30 +8,31 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// The YAML library's memory grows with the square of a file's depth, and its time with the square of the entries. So the
-// limits are checked before it parses.
+// These limits are checked before the YAML library parses a file. The library's memory grows with the square of the nesting depth, and its
+// time grows with the square of the number of entries.
 const (
 	maxFileBytes = 1 << 20
-	maxEntries   = 20_000 // keys and list entries: enough to name that many topics one by one
-	maxDepth     = 32     // the deepest key has 5 levels
+	// maxEntries limits the number of keys and list entries. It is enough to list about that many topics by name.
+	maxEntries = 20_000
+	maxDepth   = 32 // the deepest key has 5 levels
 )
 
-// entryLimit is the number of entries that one kind of file may have.
+// entryLimit is the maximum number of keys and list entries for one kind of YAML file, with the advice to print if a file has more.
 type entryLimit struct {
-	most   int
-	remedy string
+	maxEntries int
+	remedy     string
 }
 
-func configEntries() entryLimit { return entryLimit{maxEntries, "select topics by expressions"} }
+func configEntryLimit() entryLimit { return entryLimit{maxEntries, "select topics by expressions"} }
 
-// usersEntries has room for 1,000 users with a login at both clusters.
-func usersEntries() entryLimit {
+// usersEntryLimit returns the limit for a users file. It is enough for 1,000 users with a login at both clusters.
+func usersEntryLimit() entryLimit {
 	return entryLimit{2 * maxEntries, "split it, and give users_file a pattern such as users/*.yaml"}
 }
 
 var errTooLarge = fmt.Errorf("it is larger than %s, which no configuration needs: is it the right file?", Bytes(maxFileBytes))
 
-// ReadFile returns a configuration file's content, and reads no more than one may have.
+// ReadFile returns the content of a configuration file. It fails, without reading the rest, if the file is larger than maxFileBytes.
 func ReadFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -45,8 +46,9 @@ func ReadFile(path string) ([]byte, error) {
 	return b, err
 }
 
-// checkShape counts the entries, the open brackets, and the levels that one line can open without indenting.
-func checkShape(tokens token.Tokens, limit entryLimit) error {
+// checkFileLimits returns an error if a YAML file has too many entries or is nested too deeply. To measure the nesting, it counts the open
+// brackets, and the levels that are opened within one line.
+func checkFileLimits(tokens token.Tokens, limit entryLimit) error {
 	entries := 0
 	brackets := 0
 	levels := 0
@@ -69,8 +71,8 @@ func checkShape(tokens token.Tokens, limit entryLimit) error {
 		case token.MappingValueType, token.MappingKeyType, token.DocumentHeaderType, token.DocumentEndType,
 			token.SequenceEntryType, token.CollectEntryType:
 			entries++
-			if entries > limit.most {
-				return fmt.Errorf("line %d: the file has more than %d keys and list entries: %s", line, limit.most, limit.remedy)
+			if entries > limit.maxEntries {
+				return fmt.Errorf("line %d: the file has more than %d keys and list entries: %s", line, limit.maxEntries, limit.remedy)
 			}
 		}
 		if brackets > maxDepth || levels > maxDepth {

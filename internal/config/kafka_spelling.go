@@ -10,11 +10,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// People bring addresses and mechanisms along from Kafka's own files. This file turns them into Lockstep's spelling.
+// Users copy addresses and SASL mechanisms from Kafka's own configuration files. The functions in this file convert such values to
+// Lockstep's spelling.
 
-// addressKey reports whether ${NAME} stands for an environment variable in a key. No host's name can contain that, but a
-// path, a user name or an expression can, so all other keys keep it as text.
-func addressKey(key string) bool {
+// isAddressKey reports whether a key's value is an address or a host name. Only in such values is ${NAME} replaced with an environment
+// variable. A host name can't contain that text, but a path, a user name or a regular expression can.
+func isAddressKey(key string) bool {
 	return oneOf(key, "bootstrap", "address", "health_address", "advertised_host",
 		"bootstrap_host", "broker_host", "server_name", "token_url", "networks")
 }
@@ -28,7 +29,7 @@ var (
 var errProperties = problem.Errorf("this is a properties file of a Kafka client, and Lockstep's file is YAML: "+
 	"%s makes one from it", problem.Run("init"))
 
-func expand(text string) (_ string, err error) {
+func expandEnv(text string) (_ string, err error) {
 	return variableRE.ReplaceAllStringFunc(text, func(v string) string {
 		name, closed := strings.CutSuffix(v[2:], "}")
 		value := os.Getenv(name)
@@ -42,9 +43,9 @@ func expand(text string) (_ string, err error) {
 	}), err
 }
 
-// respell splits lists of addresses, takes the protocol off each, and writes the mechanism as brokers do. A protocol
-// with SSL switches TLS on. None switches it off, because Kafka's clients ignore the protocol there too.
-func respell(key string, bootstrap *[]string, t *TLS, s *SASL, bad report) {
+// normaliseEndpoint splits lists of addresses, removes a protocol prefix such as SSL:// from each address, and spells the SASL mechanism as
+// brokers do. A prefix with SSL enables TLS. A prefix never disables TLS, because Kafka's clients ignore the prefix too.
+func normaliseEndpoint(key string, bootstrap *[]string, t *TLS, s *SASL, bad reportFunc) {
 	var addresses []string
 	for _, list := range *bootstrap {
 		for a := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
@@ -60,10 +61,10 @@ func respell(key string, bootstrap *[]string, t *TLS, s *SASL, bad report) {
 		}
 	}
 	*bootstrap = addresses
-	s.respell()
+	s.normaliseMechanism()
 }
 
-func (s *SASL) respell() {
+func (s *SASL) normaliseMechanism() {
 	plain := strings.NewReplacer("-", "", "_", "").Replace
 	for _, m := range mechanisms {
 		if strings.EqualFold(plain(s.Mechanism), plain(m)) {

@@ -9,7 +9,7 @@ import (
 )
 
 // checkListeners checks each listener and looks for conflicts between them.
-func (c *Config) checkListeners(bad report) {
+func (c *Config) checkListeners(bad reportFunc) {
 	if len(c.Listeners) == 0 {
 		bad("listeners", "one listener is needed at least: give address and broker_ports")
 	}
@@ -21,14 +21,14 @@ func (c *Config) checkListeners(bad report) {
 			c.checkBrokerCertificate(l, key+".broker_certificate", bad)
 		}
 		c.checkClientIdentity(l, key+".client_identity", bad)
-		c.checkCutover(l, key, bad)
+		c.checkFront(l, key, bad)
 		for j := range i {
-			l.against(&c.Listeners[j], key, fmt.Sprintf("listeners[%d]", j), bad)
+			l.checkConflicts(&c.Listeners[j], key, fmt.Sprintf("listeners[%d]", j), bad)
 		}
 	}
 }
 
-func (l *Listener) check(key string, bad report) {
+func (l *Listener) check(key string, bad reportFunc) {
 	host, port, err := net.SplitHostPort(l.Address)
 	if err != nil {
 		bad(key+".address", "%q is not host:port", l.Address)
@@ -42,7 +42,7 @@ func (l *Listener) check(key string, bad report) {
 	if l.AdvertisedHost == "" {
 		l.AdvertisedHost = host
 	}
-	if anyHost(l.AdvertisedHost) {
+	if isWildcardHost(l.AdvertisedHost) {
 		bad(key+".advertised_host", "clients can't connect to %q: give the name or address under which they reach this machine",
 			l.AdvertisedHost)
 	}
@@ -56,7 +56,7 @@ func (l *Listener) check(key string, bad report) {
 	}
 }
 
-func (l *Listener) checkSNI(key string, bad report) {
+func (l *Listener) checkSNI(key string, bad reportFunc) {
 	if !l.TLS.Enabled {
 		bad(key+".sni", "needs tls: brokers are told apart by the name in the TLS hello")
 	}
@@ -72,11 +72,11 @@ func (l *Listener) checkSNI(key string, bad report) {
 		bad(key+".sni.broker_host",
 			"%q must hold %%d once, for the broker id, as in broker-%%d.kafka.example: two brokers must not share an address",
 			l.SNI.BrokerHost)
-	case !hostName(before + "0" + after):
+	case !isHostName(before + "0" + after):
 		bad(key+".sni.broker_host", "%q is no host name: letters, digits, dots and dashes", l.SNI.BrokerHost)
 	}
 	switch name := strings.ToLower(l.SNI.BootstrapHost); {
-	case !hostName(name):
+	case !isHostName(name):
 		bad(key+".sni.bootstrap_host", "%q is no host name: letters, digits, dots and dashes; clients can't ask for an address by SNI",
 			name)
 	case ok:
@@ -91,8 +91,8 @@ func (l *Listener) checkSNI(key string, bad report) {
 	}
 }
 
-// hostName reports whether s is a valid server name for a TLS hello.
-func hostName(s string) bool {
+// isHostName reports whether s is a valid server name for a TLS hello.
+func isHostName(s string) bool {
 	if s == "" || len(s) > 253 || net.ParseIP(s) != nil {
 		return false
 	}
@@ -104,7 +104,7 @@ func hostName(s string) bool {
 	return true
 }
 
-func (t ListenerTLS) check(key string, bad report) {
+func (t ListenerTLS) check(key string, bad reportFunc) {
 	if !t.Enabled {
 		if !reflect.ValueOf(t).IsZero() {
 			bad(key, "has settings but is not enabled: set enabled: true or remove them")
@@ -121,9 +121,9 @@ func (t ListenerTLS) check(key string, bad report) {
 	checkVersions(key, t.MinVersion, t.CipherSuites, bad)
 }
 
-// checkBrokerCertificate checks that the certificate is complete, that its brokers use TLS, and that it is not
-// Lockstep's own certificate.
-func (c *Config) checkBrokerCertificate(l *Listener, key string, bad report) {
+// checkBrokerCertificate validates a listener's broker_certificate. Both of its files must be given, the brokers must use TLS, and the
+// certificate must not be Lockstep's own.
+func (c *Config) checkBrokerCertificate(l *Listener, key string, bad reportFunc) {
 	b := l.BrokerCertificate
 	m := c.FrontOf(l)
 	if b.CertFile == "" || b.KeyFile == "" {
@@ -137,7 +137,8 @@ func (c *Config) checkBrokerCertificate(l *Listener, key string, bad report) {
 	}
 }
 
-// isOwnCertificate reports whether Lockstep itself shows this certificate to the destination, or to the source of m, which may be nil.
+// isOwnCertificate reports whether Lockstep uses this certificate file for its own connections to the destination or to the source of m.
+// The mirror m may be nil.
 func (c *Config) isOwnCertificate(file string, m *Mirror) bool {
 	if file == c.Destination.TLS.CertFile {
 		return true
@@ -145,35 +146,35 @@ func (c *Config) isOwnCertificate(file string, m *Mirror) bool {
 	return m != nil && file == m.Source.TLS.CertFile
 }
 
-// against checks that no port is opened twice, and that no advertised address
-// means one broker at one listener and another at the other.
-func (l *Listener) against(o *Listener, key, other string, bad report) {
+// checkConflicts checks that the listeners l and o don't open the same port, and that they don't advertise the same address for different
+// brokers.
+func (l *Listener) checkConflicts(o *Listener, key, other string, bad reportFunc) {
 	host, port, err := net.SplitHostPort(l.Address)
 	oHost, oPort, oErr := net.SplitHostPort(o.Address)
 	if err != nil || oErr != nil {
-		return // check has reported it
+		return // Listener.check has already reported the bad address.
 	}
-	if host == oHost || anyHost(host) || anyHost(oHost) {
+	if host == oHost || isWildcardHost(host) || isWildcardHost(oHost) {
 		p, _ := strconv.Atoi(port)
 		op, _ := strconv.Atoi(oPort)
 		switch {
 		case p == op && p != 0:
 			bad(key+".address", "port %d is that of %s too: choose another", p, other)
-		case o.BrokerPorts.holds(p):
+		case o.BrokerPorts.contains(p):
 			bad(key+".address", "port %d is in broker_ports of %s: choose another", p, other)
-		case l.BrokerPorts.holds(op):
+		case l.BrokerPorts.contains(op):
 			bad(key+".broker_ports", "%s holds the port of %s (%d): choose a range without it", l.BrokerPorts, other, op)
-		case l.BrokerPorts.meets(o.BrokerPorts):
+		case l.BrokerPorts.overlaps(o.BrokerPorts):
 			bad(key+".broker_ports", "%s and %s of %s have ports in common: choose a range without", l.BrokerPorts, o.BrokerPorts, other)
 		}
 	}
-	a := l.shown()
-	b := o.shown()
+	a := l.portsForClients()
+	b := o.portsForClients()
 	sameHost := strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost)
-	// A port leads to different brokers if the two ranges count the broker ids from different ports. It may also do so if the
-	// listeners differ in Cutover, the mirror whose front they are, because they can then show different clusters.
-	otherBrokers := a.First != b.First || l.Cutover != o.Cutover
-	if sameHost && otherBrokers && a.meets(b) {
+	// The same port leads to different brokers if the two port ranges begin at different ports. It may also do so if the listeners are not
+	// fronts of the same mirror, because they can then pass clients to different clusters.
+	otherBrokers := a.First != b.First || l.FrontMirror != o.FrontMirror
+	if sameHost && otherBrokers && a.overlaps(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only",
 			other, l.AdvertisedHost, a, b)
 	}
@@ -183,23 +184,23 @@ func (l *Listener) against(o *Listener, key, other string, bad report) {
 	}
 }
 
-// shown returns the ports that are advertised to clients.
-func (l *Listener) shown() PortRange {
+// portsForClients returns the ports that are advertised to clients.
+func (l *Listener) portsForClients() PortRange {
 	if l.AdvertisedPorts.First != 0 {
 		return l.AdvertisedPorts
 	}
 	return l.BrokerPorts
 }
 
-// anyHost reports whether a host stands for all addresses of the machine, as 0.0.0.0, :: and the empty one do.
-func anyHost(host string) bool {
+// isWildcardHost reports whether host means all addresses of the machine, as "0.0.0.0", "::" and "" do.
+func isWildcardHost(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || (ip != nil && ip.IsUnspecified())
 }
 
-func (p PortRange) holds(port int) bool { return port != 0 && port >= p.First && port <= p.Last }
+func (p PortRange) contains(port int) bool { return port != 0 && port >= p.First && port <= p.Last }
 
-func (p PortRange) meets(o PortRange) bool {
+func (p PortRange) overlaps(o PortRange) bool {
 	if p.First == 0 || o.First == 0 {
 		// A range that is not set has no ports.
 		return false

@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Load reads and checks a file. Its errors name file, line, key and remedy.
+// Load reads and validates a configuration file. Its errors give the file, the line, the key and the remedy.
 func Load(path string) (*Config, error) {
 	b, err := ReadFile(path)
 	switch {
@@ -33,16 +33,16 @@ func Load(path string) (*Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("config file %s: %w", path, err)
 	}
-	if c.Instance.ID == "" { // instances that share one file, such as pods, each need an id of their own
+	if c.Instance.ID == "" { // Instances that share one file, such as pods, each need an id of their own.
 		c.Instance.ID = os.Getenv("LOCKSTEP_INSTANCE_ID")
 	}
-	if c.Instance.Site == "" && c.Named() {
+	if c.Instance.Site == "" && c.HasClusterNames() {
 		c.Instance.Site = os.Getenv("LOCKSTEP_SITE")
 		if err := c.checkSite(); err != nil {
 			return nil, fmt.Errorf("LOCKSTEP_SITE: %w", err)
 		}
 	}
-	if host, err := os.Hostname(); err == nil && c.Instance.ID == "" && c.Named() {
+	if host, err := os.Hostname(); err == nil && c.Instance.ID == "" && c.HasClusterNames() {
 		c.Instance.ID = machineID(c.Instance.Site, host)
 	}
 	return c, nil
@@ -54,7 +54,7 @@ func Parse(b []byte) (*Config, error) {
 		return nil, errTooLarge
 	}
 	c := Default()
-	text, err := plainText(b, configEntries())
+	text, err := normaliseText(b, configEntryLimit())
 	if err != nil {
 		return nil, err
 	}
@@ -66,12 +66,12 @@ func Parse(b []byte) (*Config, error) {
 	case err != nil && propertyRE.MatchString(text):
 		return nil, errProperties
 	case err != nil:
-		return nil, explain(err)
+		return nil, explainYAMLError(err)
 	}
-	if p := c.problems(); len(p) > 0 {
+	if p := c.validate(); len(p) > 0 {
 		lines := lineFinder(f)
 		for i := range p {
-			p[i].key = asWritten(f, p[i].key)
+			p[i].key = keyAsWritten(f, p[i].key)
 		}
 		slices.SortStableFunc(p, func(a, b mistake) int { return lines(a.key) - lines(b.key) })
 		errs := make([]error, len(p))
@@ -83,9 +83,9 @@ func Parse(b []byte) (*Config, error) {
 	return &c, nil
 }
 
-// explain turns the YAML library's errors (which carry the place) into one
-// line that says what to do.
-func explain(err error) error {
+// explainYAMLError converts an error of the YAML library into one line with the line number, the key, the message and, if known, the
+// remedy.
+func explainYAMLError(err error) error {
 	line := func(e yaml.Error) int {
 		if t := e.GetToken(); t != nil && t.Position != nil {
 			return t.Position.Line
@@ -94,13 +94,13 @@ func explain(err error) error {
 	}
 	var ye yaml.Error
 	if errors.As(err, &ye) {
-		return fmt.Errorf("line %d: %s: %s%s", line(ye), keyOf(ye), ye.GetMessage(), shape(ye.GetMessage()))
+		return fmt.Errorf("line %d: %s: %s%s", line(ye), keyOf(ye), ye.GetMessage(), syntaxRemedy(ye.GetMessage()))
 	}
 	return err
 }
 
-// shape returns the remedy for a syntax error, or "".
-func shape(message string) string {
+// syntaxRemedy returns the remedy for a syntax error, or "".
+func syntaxRemedy(message string) string {
 	switch {
 	case strings.Contains(message, "escape"):
 		return ": put an expression or a Windows path with backslashes in single quotes"
@@ -110,7 +110,7 @@ func shape(message string) string {
 	return ""
 }
 
-// keyOf is the key before the token an error points at.
+// keyOf returns the nearest key before the token at which the error occurred, or "file" if there is no such key.
 func keyOf(e yaml.Error) string {
 	for t := e.GetToken(); t != nil; t = t.Prev {
 		if t.Next != nil && t.Next.Value == ":" {
@@ -120,8 +120,8 @@ func keyOf(e yaml.Error) string {
 	return "file"
 }
 
-// lineFinder finds the line of a key path such as mirrors[1].source.bootstrap;
-// a key that is not in the file is at its nearest parent's line.
+// lineFinder returns a function that finds the line of a key path such as mirrors[1].source.bootstrap. For a key that is not in the file,
+// the function returns the line of the key's nearest parent.
 func lineFinder(f *ast.File) func(key string) int {
 	return func(key string) int {
 		for key != "" {
@@ -135,7 +135,7 @@ func lineFinder(f *ast.File) func(key string) int {
 	}
 }
 
-// lineOf returns 0 if the file lacks the key.
+// lineOf returns the line of a key path, or 0 if the file doesn't contain the key.
 func lineOf(f *ast.File, key string) int {
 	p, err := yaml.PathString("$." + key)
 	if err != nil {
@@ -148,8 +148,9 @@ func lineOf(f *ast.File, key string) int {
 	return nodeLine(n)
 }
 
-// asWritten returns a key path with the name that the file gives its last key, which may be one of the tag "also".
-func asWritten(f *ast.File, key string) string {
+// keyAsWritten returns the key path with its last key spelt as in the file. The file may use one of the key's other names, from the tag
+// "also".
+func keyAsWritten(f *ast.File, key string) string {
 	field := reflect.StructField{Type: reflect.TypeFor[Config]()}
 	for part := range strings.SplitSeq(key, ".") {
 		t, found := field.Type, false
@@ -179,10 +180,12 @@ func nodeLine(n ast.Node) int {
 	return 0
 }
 
+// mistake is one validation error in a configuration file: the path of the key, and a text that says what is wrong.
 type mistake struct{ key, text string }
 
-// problems returns the mistakes that decoding can't detect.
-func (c *Config) problems() (ps []mistake) {
+// validate returns the mistakes that decoding can't detect. It also normalises values, and sets the fields that are derived from other
+// fields.
+func (c *Config) validate() (ps []mistake) {
 	bad := func(key, format string, args ...any) { ps = append(ps, mistake{key, fmt.Sprintf(format, args...)}) }
 	if len(c.Clusters) == 0 {
 		c.checkEndpoints(bad)
@@ -211,7 +214,7 @@ func (c *Config) problems() (ps []mistake) {
 		switch {
 		case err != nil:
 			bad("admin.address", "%q is not host:port", a)
-		case !loopback(host) && c.Admin.TokenFile == "":
+		case !isLoopback(host) && c.Admin.TokenFile == "":
 			bad("admin.address", "%q can be reached from other machines: set admin.token_file, or use 127.0.0.1", a)
 		}
 	}
@@ -241,11 +244,13 @@ func (c *Config) problems() (ps []mistake) {
 	return ps
 }
 
-type report func(key, format string, args ...any)
+// reportFunc is the callback through which the checks of a configuration file report a mistake. It takes the path of the key, and a message
+// in the style of Printf.
+type reportFunc func(key, format string, args ...any)
 
-func (c *Config) checkEndpoints(bad report) {
+func (c *Config) checkEndpoints(bad reportFunc) {
 	d := &c.Destination
-	respell("destination", &d.Bootstrap, &d.TLS, &d.SASL, bad)
+	normaliseEndpoint("destination", &d.Bootstrap, &d.TLS, &d.SASL, bad)
 	checkEndpoint("destination", d.Bootstrap, d.TLS, d.SASL, bad)
 	if d.LedgerReplicationFactor < 0 {
 		bad("destination.ledger_replication_factor", "may not be negative: 0 chooses by the number of brokers")
@@ -253,12 +258,12 @@ func (c *Config) checkEndpoints(bad report) {
 	for i := range c.Mirrors {
 		s := &c.Mirrors[i].Source
 		key := fmt.Sprintf("mirrors[%d].source", i)
-		respell(key, &s.Bootstrap, &s.TLS, &s.SASL, bad)
+		normaliseEndpoint(key, &s.Bootstrap, &s.TLS, &s.SASL, bad)
 		checkEndpoint(key, s.Bootstrap, s.TLS, s.SASL, bad)
 	}
 }
 
-func checkEndpoint(key string, bootstrap []string, t TLS, s SASL, bad report) {
+func checkEndpoint(key string, bootstrap []string, t TLS, s SASL, bad reportFunc) {
 	if len(bootstrap) == 0 {
 		bad(key+".bootstrap", "is missing: give host:port of at least one broker")
 	}
@@ -277,18 +282,18 @@ func checkEndpoint(key string, bootstrap []string, t TLS, s SASL, bad report) {
 	s.check(key+".sasl", bad)
 }
 
-// minConnectionAge is the least limits.max_connection_age.
+// minConnectionAge is the lowest value of limits.max_connection_age, apart from 0.
 const minConnectionAge = Duration(10 * time.Second)
 
-// maxWire is the largest size in Kafka's protocol.
-const maxWire = math.MaxInt32
+// maxWireSize is the largest size in bytes that Kafka's protocol can express.
+const maxWireSize = math.MaxInt32
 
 // maxBumpStep leaves room for two thousand failovers in an int32 leader epoch.
 const maxBumpStep = 1_000_000
 
 var mirrorName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 
-func (m *Mirror) check(key string, bad report) {
+func (m *Mirror) check(key string, bad reportFunc) {
 	if !mirrorName.MatchString(m.Name) {
 		bad(key+".name", "%q: a name is letters, digits, dot, dash and underscore", m.Name)
 	}
@@ -336,8 +341,8 @@ func (m *Mirror) check(key string, bad report) {
 	if m.FetchPartitionMaxBytes < 1 || m.FetchMaxBytes < m.FetchPartitionMaxBytes {
 		bad(key+".fetch_max_bytes", "must be at least fetch_partition_max_bytes, and that at least 1")
 	}
-	if m.FetchMaxBytes > maxWire {
-		bad(key+".fetch_max_bytes", "%s is more than Kafka's protocol can say (at most %d)", m.FetchMaxBytes, maxWire)
+	if m.FetchMaxBytes > maxWireSize {
+		bad(key+".fetch_max_bytes", "%s is more than Kafka's protocol can say (at most %d)", m.FetchMaxBytes, maxWireSize)
 	}
 	if m.MetadataRefresh < Duration(1e8) {
 		bad(key+".metadata_refresh", "%s is below 100ms", m.MetadataRefresh)
@@ -356,7 +361,7 @@ func (m *Mirror) check(key string, bad report) {
 	}
 }
 
-func (l *Limits) check(bad report) {
+func (l *Limits) check(bad reportFunc) {
 	for key, v := range map[string]struct{ have, least int64 }{
 		"max_frame_bytes":          {int64(l.MaxFrameBytes), 1 << 20},
 		"max_connections":          {int64(l.MaxConnections), 1},
@@ -382,8 +387,8 @@ func (l *Limits) check(bad report) {
 	for key, v := range map[string]Bytes{
 		"max_frame_bytes": l.MaxFrameBytes, "client_outbound_max": l.ClientOutboundMax, "fetch_upstream_max_bytes": l.FetchUpstreamMaxBytes,
 	} {
-		if v > maxWire {
-			bad("limits."+key, "%s is more than Kafka's protocol can say (at most %d)", v, maxWire)
+		if v > maxWireSize {
+			bad("limits."+key, "%s is more than Kafka's protocol can say (at most %d)", v, maxWireSize)
 		}
 	}
 }
@@ -397,7 +402,7 @@ func oneOf(s string, all ...string) bool {
 	return false
 }
 
-func loopback(host string) bool {
+func isLoopback(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "localhost" || (ip != nil && ip.IsLoopback())
 }

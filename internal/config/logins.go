@@ -8,7 +8,8 @@ import (
 	"slices"
 )
 
-// ClientLogins says who verifies the clients of a cluster.
+// ClientLogins is the value of the setting client_logins, which says who verifies the credentials of a cluster's clients: the brokers
+// ("pass"), or Lockstep, which then logs in on the clients' behalf ("swap").
 type ClientLogins string
 
 // These are the values of ClientLogins.
@@ -17,46 +18,48 @@ const (
 	LoginsSwap ClientLogins = "swap"
 )
 
-func (c *ClientLogins) parse(t string) error { return word(t, c, LoginsPass, LoginsSwap) }
+func (c *ClientLogins) parse(t string) error { return parseEnum(t, c, LoginsPass, LoginsSwap) }
 
-// BrokerListener says which listener of a cluster's brokers serves the clients of one of Lockstep's.
+// BrokerListener is the setting that sends the clients of one Lockstep listener to a particular listener of a cluster's brokers. It gives
+// that broker listener's port, whether it uses TLS, and who verifies the logins.
 type BrokerListener struct {
 	Port         int          `yaml:"port" doc:"Its port, on the host of each broker and bootstrap address. Default: that of the listener which Lockstep itself uses."`
 	Plaintext    bool         `yaml:"plaintext" doc:"It has no TLS, although the cluster's tls is enabled."`
 	ClientLogins ClientLogins `yaml:"client_logins" doc:"pass: these clients log in there themselves, although the cluster has swap."`
 }
 
-// Sides returns the first and the second cluster. The one that a migration has left is the second. They are
-// empty where no login is swapped and no listener has the key at, unless they follow each other.
-func (c *Config) Sides() [2]Cluster {
-	if c.Paired() {
+// LoginClusters returns the settings of the first and the second cluster, for handling clients' logins. If only one cluster remains after a
+// migration, it is returned as the second. Both are empty unless Lockstep can mirror in both directions, logins are swapped, or a listener
+// has the key "at".
+func (c *Config) LoginClusters() [2]Cluster {
+	if c.TwoWay() {
 		return [2]Cluster(c.Clusters)
 	}
-	return [2]Cluster{1: c.last}
+	return [2]Cluster{1: c.soleCluster}
 }
 
-// Swaps reports whether Lockstep verifies the listener's clients while they are on a cluster.
+// Swaps reports whether Lockstep swaps the logins of the listener's clients while those clients use the given cluster.
 func (l *Listener) Swaps(at Cluster) bool {
 	return cmp.Or(l.At[at.Name].ClientLogins, at.ClientLogins) == LoginsSwap
 }
 
-// sideNamed returns the index of a cluster in [Config.Sides], or -1. The name of a cluster that a migration has left behind is no
-// mistake, because nobody should have to edit every user at its end.
-func (c *Config) sideNamed(name, key string, bad report) int {
-	i, err := c.ClusterNamed(name)
+// loginClusterIndex returns the index of the named cluster in [Config.LoginClusters], or -1. An unknown name is reported as a mistake,
+// unless only one cluster remains after a migration. Operators then don't have to remove the old cluster's name from every user.
+func (c *Config) loginClusterIndex(name, key string, bad reportFunc) int {
+	i, err := c.ClusterIndex(name)
 	switch {
 	case err == nil:
 		return i
-	case c.last.Name == "":
+	case c.soleCluster.Name == "":
 		bad(key, "%v", err)
-	case c.last.Name == name:
+	case c.soleCluster.Name == name:
 		return 1
 	}
 	return -1
 }
 
-func (c *Config) checkLogins(bad report) {
-	sides := c.Sides()
+func (c *Config) checkLogins(bad reportFunc) {
+	sides := c.LoginClusters()
 	swaps := slices.ContainsFunc(sides[:], func(x Cluster) bool { return x.ClientLogins == LoginsSwap })
 	switch _, err := filepath.Match(c.UsersFile, ""); {
 	case swaps && c.UsersFile == "":
@@ -71,7 +74,7 @@ func (c *Config) checkLogins(bad report) {
 		key := fmt.Sprintf("listeners[%d]", i)
 		for name, at := range l.At {
 			key := key + ".at." + name
-			switch side := c.sideNamed(name, key, bad); {
+			switch side := c.loginClusterIndex(name, key, bad); {
 			case at.Port < 0 || at.Port > 65535:
 				bad(key+".port", "%d is not a port", at.Port)
 			case at.Plaintext && at.Port == 0:
@@ -81,7 +84,7 @@ func (c *Config) checkLogins(bad report) {
 			}
 		}
 		host, _, err := net.SplitHostPort(l.Address)
-		reachableFromOutside := err == nil && !loopback(host)
+		reachableFromOutside := err == nil && !isLoopback(host)
 		if reachableFromOutside && !l.TLS.Enabled && slices.ContainsFunc(sides[:], l.Swaps) {
 			// Lockstep verifies these clients' credentials itself on at least one of the two clusters. Without TLS, their logins
 			// would cross the network unencrypted.

@@ -6,19 +6,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// ClientIdentity is the authority with which a listener vouches for its clients at the brokers.
+// ClientIdentity is the configuration of a certificate authority for one listener. With this authority, Lockstep issues a certificate with
+// each client's subject, and presents it to the brokers on the client's behalf.
 type ClientIdentity struct {
 	CACertFile string   `yaml:"ca_cert_file" doc:"Its certificate and chain. The brokers must trust it."`
 	CAKeyFile  string   `yaml:"ca_key_file" doc:"Its key, whose password is in tls.password_file."`
 	Exclude    []string `yaml:"exclude" doc:"Subjects to refuse, besides Lockstep's own. CN=admin refuses each that has this attribute, in any case."`
 }
 
-func (id ClientIdentity) set() bool { return id.CACertFile+id.CAKeyFile != "" || len(id.Exclude) > 0 }
+func (id ClientIdentity) isSet() bool { return id.CACertFile+id.CAKeyFile != "" || len(id.Exclude) > 0 }
 
-func (c *Config) checkClientIdentity(l *Listener, key string, bad report) {
+func (c *Config) checkClientIdentity(l *Listener, key string, bad reportFunc) {
 	id := l.ClientIdentity
 	m := c.FrontOf(l)
-	if !id.set() {
+	if !id.isSet() {
 		return
 	}
 	if id.CACertFile == "" || id.CAKeyFile == "" {
@@ -37,10 +38,11 @@ func (c *Config) checkClientIdentity(l *Listener, key string, bad report) {
 	}
 }
 
-// Issuer loads the listener's client_identity, or returns nil if it has none. It never issues a name that is in own.
-func (l *Listener) Issuer(own *tlsconf.Own) (*tlsconf.Issuer, error) {
+// Issuer loads the certificate authority in the listener's client_identity, or returns nil if the listener has none. The Issuer never
+// issues a certificate for one of Lockstep's own names, which the argument contains.
+func (l *Listener) Issuer(own *tlsconf.OwnNames) (*tlsconf.Issuer, error) {
 	id := l.ClientIdentity
-	if !id.set() {
+	if !id.isSet() {
 		return nil, nil
 	}
 	o := tlsconf.IssuerOptions{CertFile: id.CACertFile, KeyFile: id.CAKeyFile, PasswordFile: l.TLS.PasswordFile, Own: own}
@@ -54,8 +56,8 @@ func (l *Listener) Issuer(own *tlsconf.Own) (*tlsconf.Issuer, error) {
 	return tlsconf.NewIssuer("client_identity of "+l.Address, o)
 }
 
-// AddOwnNames adds the names of all of Lockstep's own logins to own.
-func (c *Config) AddOwnNames(own *tlsconf.Own) error {
+// AddOwnNames adds the user names and certificate subjects with which Lockstep logs in at all clusters to the set own.
+func (c *Config) AddOwnNames(own *tlsconf.OwnNames) error {
 	for i := range c.Mirrors {
 		if err := AddOwnLogin(own, c.Mirrors[i].Source.TLS, c.Mirrors[i].Source.SASL); err != nil {
 			return err
@@ -64,8 +66,8 @@ func (c *Config) AddOwnNames(own *tlsconf.Own) error {
 	return AddOwnLogin(own, c.Destination.TLS, c.Destination.SASL)
 }
 
-// AddOwnLogin adds the names of Lockstep's own login at one cluster to own.
-func AddOwnLogin(own *tlsconf.Own, t TLS, s SASL) error {
+// AddOwnLogin adds the user names and the certificate subject with which Lockstep logs in at one cluster to the set own.
+func AddOwnLogin(own *tlsconf.OwnNames, t TLS, s SASL) error {
 	own.AddUser(s.Username)
 	own.AddUser(s.ShortName())
 	own.AddUser(s.OAuth.ClientID)

@@ -48,7 +48,7 @@ func TestEveryLoginIsAnOwnName(t *testing.T) {
 	}}
 	var l Listener
 	l.ClientIdentity.CACertFile, l.ClientIdentity.CAKeyFile = ca.OwnFiles(t, dir, "issuer")
-	var own tlsconf.Own
+	var own tlsconf.OwnNames
 	require.NoError(t, c.AddOwnNames(&own))
 	issuer, err := l.Issuer(&own)
 	require.NoError(t, err)

@@ -2,7 +2,8 @@ package config
 
 import "strings"
 
-// Kerberos says where the tickets of GSSAPI come from.
+// Kerberos holds the settings for a SASL/GSSAPI login. They say where Lockstep gets its Kerberos tickets: from a keytab, or from a ticket
+// cache.
 type Kerberos struct {
 	KeytabFile      string `yaml:"keytab_file" doc:"Keytab with the keys of username."`
 	TicketCacheFile string `yaml:"ticket_cache_file" doc:"Or a ticket cache of the type FILE, which somebody else renews."`
@@ -10,7 +11,7 @@ type Kerberos struct {
 	ConfigFile      string `yaml:"config_file" doc:"Default: KRB5_CONFIG, or /etc/krb5.conf."`
 }
 
-func (s SASL) checkKerberos(key string, bad report) {
+func (s SASL) checkKerberos(key string, bad reportFunc) {
 	if s.Username == "" {
 		bad(key+".username", "is missing: write the principal, such as lockstep@EXAMPLE.COM")
 	}
@@ -25,7 +26,7 @@ func (s SASL) checkKerberos(key string, bad report) {
 	}
 }
 
-// ShortName returns the name by which brokers know the user. That of the Kerberos principal name/host@REALM is its first part.
+// ShortName returns the user name as the brokers use it. For a Kerberos principal of the form name/host@REALM, that is the part "name".
 func (s SASL) ShortName() string {
 	if end := strings.IndexAny(s.Username, "/@"); end > 0 && s.Mechanism == "GSSAPI" {
 		return s.Username[:end]

@@ -17,7 +17,7 @@ var (
 )
 
 // check validates the settings. Its messages never quote a value that may be a misplaced secret.
-func (s SASL) check(key string, bad report) {
+func (s SASL) check(key string, bad reportFunc) {
 	all := strings.Join(mechanisms[:len(mechanisms)-1], ", ") + " or " + mechanisms[len(mechanisms)-1]
 	switch {
 	case s.Mechanism == "":
@@ -40,7 +40,7 @@ func (s SASL) check(key string, bad report) {
 		if s.Username == "" {
 			bad(key+".username", "is missing")
 		}
-		secret(key, "password", s.PasswordFile, s.PasswordEnv, bad)
+		checkSecretSource(key, "password", s.PasswordFile, s.PasswordEnv, bad)
 	}
 	if s.Mechanism == "OAUTHBEARER" {
 		s.OAuth.check(key+".oauth", bad)
@@ -55,7 +55,7 @@ func (s SASL) check(key string, bad report) {
 	}
 }
 
-func (o OAuth) check(key string, bad report) {
+func (o OAuth) check(key string, bad reportFunc) {
 	if (o.TokenFile == "") == (o.TokenURL == "") {
 		bad(key, "needs one of token_file and token_url")
 		return
@@ -79,17 +79,17 @@ func (o OAuth) check(key string, bad report) {
 		bad(key+".token_url", "is no URL of the form https://host/path")
 	case u.User != nil:
 		bad(key+".token_url", "has credentials in it: use client_id and client_secret_file")
-	case u.Scheme == "http" && !loopback(u.Hostname()):
+	case u.Scheme == "http" && !isLoopback(u.Hostname()):
 		bad(key+".token_url", "would send the client secret and get the token unencrypted: use https")
 	}
 	if o.ClientID == "" {
 		bad(key+".client_id", "is missing")
 	}
-	secret(key, "client_secret", o.ClientSecretFile, o.ClientSecretEnv, bad)
+	checkSecretSource(key, "client_secret", o.ClientSecretFile, o.ClientSecretEnv, bad)
 }
 
-// secret checks the two places that a secret can come from.
-func secret(key, name, file, env string, bad report) {
+// checkSecretSource checks that a secret comes either from a file or from an environment variable, and that the variable's name is valid.
+func checkSecretSource(key, name, file, env string, bad reportFunc) {
 	if (file == "") == (env == "") {
 		bad(key, "needs one of %s_file and %s_env", name, name)
 	}

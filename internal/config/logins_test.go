@@ -38,7 +38,7 @@ func TestSwapOutlastsTheOldCluster(t *testing.T) {
 	for _, text := range []string{swapping, strings.NewReplacer("- {name: old", "#", "mirrors", "#").Replace(swapping)} {
 		c, err := Parse([]byte(text))
 		require.NoError(t, err)
-		sides := c.Take(c).Sides()
+		sides := c.WithReloadable(c).LoginClusters()
 		require.Equal(t, []bool{false, true, false}, []bool{
 			c.Listeners[0].Swaps(sides[0]), c.Listeners[0].Swaps(sides[1]), c.Listeners[1].Swaps(sides[1]),
 		})

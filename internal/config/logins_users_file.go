@@ -12,12 +12,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// UsersFile is a file that the key users_file names.
+// UsersFile is the content of a YAML file that lists the users whose logins Lockstep swaps. The configuration key users_file gives the
+// file's path.
 type UsersFile struct {
 	Users []User `yaml:"users" doc:"One entry for each user."`
 }
 
-// User is one user, with what each cluster knows it by.
+// User is one entry of the users file. It holds the credentials with which a user's clients log in at Lockstep, and the user's account at
+// each cluster.
 type User struct {
 	Client Client             `yaml:"client" doc:"How its clients log in at Lockstep. An entry without it only lets ACLs and quotas be copied."`
 	At     map[string]Account `yaml:"at" doc:"Who the user is at the cluster of this name. A cluster with swap must be named."`
@@ -25,43 +27,47 @@ type User struct {
 	line int
 }
 
-// Line returns where the entry begins in its file.
+// Line returns the number of the line at which the entry begins in its file.
 func (u *User) Line() int { return u.line }
 
-// Client is a login that Lockstep can verify.
+// Client is the part of a users file entry with which Lockstep verifies a client's login: a user name and a password file, or the subject
+// of a certificate.
 type Client struct {
 	Username     string `yaml:"username" doc:"The name for PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512."`
 	PasswordFile string `yaml:"password_file" doc:"File with its password. A second line may hold another one, while clients [change over](../how-to/logins.md#change-a-clients-password)."`
 	Subject      string `yaml:"subject" doc:"Or the whole subject of its certificate, as in Kafka's ACLs: CN=billing,O=Example."`
 }
 
-// Account is a user at one cluster.
+// Account is a user's identity at one cluster, as the users file gives it: the principal in that cluster's ACLs, and the SASL login that
+// Lockstep uses on the user's behalf.
 type Account struct {
 	Principal string `yaml:"principal" doc:"Its name in ACLs and quotas there. Default: User: and the user name or subject that the brokers see. OAUTHBEARER and AWS_MSK_IAM have no default."`
 	SASL      SASL   `yaml:"sasl" doc:"The login that Lockstep uses for it, at a cluster with swap. Default: none."`
 }
 
-// UsersError returns an error of [ReadFile] with the remedy for a users file.
+// UsersError adapts an error of [ReadFile] to a users file. If the file is too large, the result advises splitting it. Other errors are
+// returned unchanged.
 func UsersError(err error) error {
 	if errors.Is(err, errTooLarge) {
-		return fmt.Errorf("it is larger than %s: %s", Bytes(maxFileBytes), usersEntries().remedy)
+		return fmt.Errorf("it is larger than %s: %s", Bytes(maxFileBytes), usersEntryLimit().remedy)
 	}
 	return err
 }
 
 var errNoUsers = errors.New("line 1: this is no users file, which begins with the key users")
 
-// ParseUsers parses one file of users, and checks each entry by itself. File names in it are relative to its folder dir, so that it
-// can be mounted anywhere together with its secrets. An empty file has no users.
+// ParseUsers parses one users file, and validates each entry separately. Paths in the file are relative to the file's folder dir, so that
+// the file and its secrets can be mounted anywhere. An empty file has no users.
 func (c *Config) ParseUsers(b []byte, dir string) ([]User, error) {
-	text, err := plainText(b, usersEntries())
+	text, err := normaliseText(b, usersEntryLimit())
 	if err != nil {
 		return nil, err
 	}
 	if !hasContent(text) {
 		return nil, nil
 	}
-	if !strings.Contains(text, "users") { // a pattern may have matched a secret, which no error may quote
+	if !strings.Contains(text, "users") {
+		// The pattern in users_file may have matched a file with a secret, and a parser's error could quote that secret.
 		return nil, errNoUsers
 	}
 	var file UsersFile
@@ -70,7 +76,7 @@ func (c *Config) ParseUsers(b []byte, dir string) ([]User, error) {
 		err = decode(f, &file)
 	}
 	if err != nil && !errors.Is(err, errEmpty) {
-		return nil, explain(err)
+		return nil, explainYAMLError(err)
 	}
 	for i := range file.Users {
 		var errs []error
@@ -78,14 +84,15 @@ func (c *Config) ParseUsers(b []byte, dir string) ([]User, error) {
 			line := lineFinder(f)(fmt.Sprintf("users[%d].%s", i, key))
 			errs = append(errs, fmt.Errorf("line %d: %s: %s", line, key, fmt.Sprintf(format, args...)))
 		})
-		if len(errs) > 0 { // a generated file has the same mistake a thousand times
+		if len(errs) > 0 { // Only one mistake is reported, because a generated file can repeat the same mistake a thousand times.
 			return nil, slices.MinFunc(errs, func(a, b error) int { return strings.Compare(a.Error(), b.Error()) })
 		}
 	}
 	return file.Users, nil
 }
 
-// hasContent reports whether a text has more than comments and what editors and generators write for nothing.
+// hasContent reports whether a YAML text has anything besides comments and the placeholders for an empty document, such as "---", "{}" and
+// "null".
 func hasContent(text string) bool {
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "#")
@@ -96,14 +103,14 @@ func hasContent(text string) bool {
 	return false
 }
 
-func (c *Config) checkUser(u *User, dir string, bad report) {
+func (c *Config) checkUser(u *User, dir string, bad reportFunc) {
 	logsIn := u.Client != Client{}
-	sides := c.Sides()
+	sides := c.LoginClusters()
 	u.Client.check(bad)
-	inFolder(dir, &u.Client.PasswordFile)
+	resolvePaths(dir, &u.Client.PasswordFile)
 	for name, a := range u.At {
 		key := "at." + name
-		side := c.sideNamed(name, key, bad)
+		side := c.loginClusterIndex(name, key, bad)
 		if side < 0 {
 			delete(u.At, name)
 			continue
@@ -125,7 +132,7 @@ func (c *Config) checkUser(u *User, dir string, bad report) {
 	}
 }
 
-func (c *Client) check(bad report) {
+func (c *Client) check(bad reportFunc) {
 	switch {
 	case c.Subject != "" && c.Username+c.PasswordFile != "":
 		bad("client", "has a subject and a password: brokers take those for two users, so write two entries")
@@ -138,11 +145,11 @@ func (c *Client) check(bad report) {
 	}
 }
 
-func (a *Account) check(key, dir string, bad report) {
+func (a *Account) check(key, dir string, bad reportFunc) {
 	s := &a.SASL
-	s.respell()
+	s.normaliseMechanism()
 	s.check(key+".sasl", bad)
-	inFolder(dir, &s.PasswordFile, &s.OAuth.TokenFile, &s.OAuth.ClientSecretFile, &s.OAuth.CAFile, &s.AWS.CredentialsFile,
+	resolvePaths(dir, &s.PasswordFile, &s.OAuth.TokenFile, &s.OAuth.ClientSecretFile, &s.OAuth.CAFile, &s.AWS.CredentialsFile,
 		&s.Kerberos.KeytabFile, &s.Kerberos.TicketCacheFile, &s.Kerberos.ConfigFile)
 	if s.Mechanism == "AWS_MSK_IAM" && s.AWS == (AWS{}) {
 		bad(key+".sasl.aws", "needs profile or credentials_file, because the SDK's chain would give this user Lockstep's own role")
@@ -152,7 +159,7 @@ func (a *Account) check(key, dir string, bad report) {
 	}
 }
 
-func inFolder(dir string, paths ...*string) {
+func resolvePaths(dir string, paths ...*string) {
 	for _, p := range paths {
 		if *p != "" && !filepath.IsAbs(*p) {
 			*p = filepath.Join(dir, *p)

@@ -2,13 +2,14 @@ package config
 
 import "github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 
-// NewMirror returns what a new file begins with. The defaults leave out every name with two leading underscores, and so some
-// applications' topics. They stay as they are, because an upgrade must not change what a file selects.
+// NewMirror returns the initial settings of a mirror in a newly written configuration file. They exclude only system topics.
+// [DefaultMirror] excludes every topic that begins with two underscores, including some applications' topics. That default can't be
+// changed, because an upgrade must not change which topics an existing file selects.
 func NewMirror() Mirror {
 	m := DefaultMirror()
 	m.Topics.Exclude = []string{systopic.Expression()}
 	return m
 }
 
-// SystemACLs returns the entry of acls.exclude that goes with the topics of [NewMirror].
+// SystemACLs returns the entry of acls.exclude that matches the system topics which [NewMirror] excludes.
 func SystemACLs() string { return "topic:" + systopic.Expression() }

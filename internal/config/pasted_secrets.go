@@ -9,18 +9,19 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// People paste a secret in place of the name of its file or its environment variable. If it has characters that mean
-// something in YAML, the error about the syntax must not repeat it.
+// mayHavePastedSecret reports whether a key expects the name of a file or of an environment variable. Users sometimes paste the secret
+// itself as the value of such a key. If the secret then causes a YAML syntax error, the error must not quote the secret.
 
-func namesSecret(key string) bool {
+func mayHavePastedSecret(key string) bool {
 	return strings.HasSuffix(key, "_file") || strings.HasSuffix(key, "_env")
 }
 
-// checkPasted refuses the values of those keys that the parser would refuse too, but would quote.
+// checkPasted looks for syntax errors in the values of keys that end in _file or _env. The YAML parser would reject these values too, but
+// its error would quote them, and they may be pasted secrets.
 func checkPasted(tokens token.Tokens) error {
 	for i, key := range tokens {
 		rest := tokens[i+1:]
-		if !namesSecret(key.Value) || len(rest) < 2 || rest[0].Type != token.MappingValueType {
+		if !mayHavePastedSecret(key.Value) || len(rest) < 2 || rest[0].Type != token.MappingValueType {
 			continue
 		}
 		value := rest[1]
@@ -34,10 +35,10 @@ func checkPasted(tokens token.Tokens) error {
 	return nil
 }
 
-// restOfPasted reports whether an entry may be the part of a secret that follows a comma. Between braces, YAML takes that
-// for a key without a value.
-func restOfPasted(before, e entry, in reflect.Type) bool {
-	if in.Kind() != reflect.Struct || !namesSecret(before.key) || before.line != e.line {
+// isRestOfPastedSecret reports whether the entry e may be the rest of a secret that was pasted into the previous entry. If a secret between
+// braces contains a comma, YAML parses the text after the comma as a key without a value.
+func isRestOfPastedSecret(before, e entry, in reflect.Type) bool {
+	if in.Kind() != reflect.Struct || !mayHavePastedSecret(before.key) || before.line != e.line {
 		return false
 	}
 	_, known := fieldFor(in, e.key)

@@ -7,12 +7,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// Client loads the TLS settings for Lockstep's own connections, or returns nil if TLS is off. The argument names the
-// cluster in errors and logs.
+// Client loads the TLS settings for Lockstep's own connections, or returns nil if TLS is off. The argument is the cluster's name for errors
+// and logs.
 func (t TLS) Client(what string) (*tlsconf.Client, error) { return t.client(what, nil) }
 
-// ForClients is Client for the connections of a listener's clients. They show its broker_certificate, if it has one, and
-// never the subject of Lockstep's own settings.
+// ForClients loads the TLS settings for the connections that Lockstep opens to brokers on behalf of a listener's clients. These connections
+// present the listener's broker_certificate, if there is one. They never present a certificate with the same subject as Lockstep's own.
 func (t TLS) ForClients(what string, c BrokerCertificate, own *tlsconf.Client) (*tlsconf.Client, error) {
 	return t.WithCertificate(c).client(what, own)
 }
@@ -21,12 +21,12 @@ func (t TLS) client(what string, own *tlsconf.Client) (*tlsconf.Client, error) {
 	if !t.Enabled {
 		return nil, nil
 	}
-	suites, err := suites(t.CipherSuites)
+	suites, err := cipherSuiteIDs(t.CipherSuites)
 	if err != nil {
 		return nil, err
 	}
 	return tlsconf.NewClient(what, tlsconf.ClientOptions{
-		Common: tlsconf.Common{
+		CommonOptions: tlsconf.CommonOptions{
 			CAFile: t.CAFile, CertFile: t.CertFile, KeyFile: t.KeyFile, PasswordFile: t.PasswordFile,
 			MinVersion: t.MinVersion.number(), CipherSuites: suites,
 		},
@@ -34,20 +34,20 @@ func (t TLS) client(what string, own *tlsconf.Client) (*tlsconf.Client, error) {
 	})
 }
 
-// Server loads the TLS settings of a listener, nil when TLS is off.
+// Server loads the TLS settings of a listener, or returns nil if TLS is off.
 func (t ListenerTLS) Server(what string) (*tlsconf.Server, error) { return t.ServerWith(what, nil) }
 
-// ServerWith is Server for a listener that may have a client_identity.
+// ServerWith is like Server, but also takes the issuer of the listener's client_identity, which may be nil.
 func (t ListenerTLS) ServerWith(what string, issuer *tlsconf.Issuer) (*tlsconf.Server, error) {
 	if !t.Enabled {
 		return nil, nil
 	}
-	suites, err := suites(t.CipherSuites)
+	suites, err := cipherSuiteIDs(t.CipherSuites)
 	if err != nil {
 		return nil, err
 	}
 	return tlsconf.NewServer(what, tlsconf.ServerOptions{
-		Common: tlsconf.Common{
+		CommonOptions: tlsconf.CommonOptions{
 			CAFile: t.ClientCAFile, CertFile: t.CertFile, KeyFile: t.KeyFile, PasswordFile: t.PasswordFile,
 			MinVersion: t.MinVersion.number(), CipherSuites: suites,
 		},
@@ -72,7 +72,7 @@ func (v TLSVersion) number() uint16 {
 	return tls.VersionTLS12
 }
 
-func suites(names []string) (ids []uint16, err error) {
+func cipherSuiteIDs(names []string) (ids []uint16, err error) {
 	for _, n := range names {
 		id, err := tlsconf.CipherSuite(n)
 		if err != nil {
@@ -84,7 +84,7 @@ func suites(names []string) (ids []uint16, err error) {
 }
 
 // checkVersions checks the minimum version and the cipher suites, for both listeners and outgoing connections.
-func checkVersions(key string, v TLSVersion, names []string, bad report) {
+func checkVersions(key string, v TLSVersion, names []string, bad reportFunc) {
 	for i, n := range names {
 		if _, err := tlsconf.CipherSuite(n); err != nil {
 			bad(fmt.Sprintf("%s.cipher_suites[%d]", key, i), "%v", err)

@@ -10,16 +10,18 @@ import (
 	"time"
 )
 
-// Bytes is a size: a whole number of bytes, or with KiB, MiB, GiB.
+// Bytes is a size in bytes in the configuration. It is written as a whole number, or with a unit such as KiB, MiB or GiB.
 type Bytes int64
 
-// Duration is a time span as Go writes it (500ms, 10s, 1h30m), or whole days (7d).
+// Duration is a length of time in the configuration. It is written as in Go (500ms, 10s, 1h30m), or in whole days (7d).
 type Duration time.Duration
 
-// PortRange is FIRST-LAST, both included.
+// PortRange is a range of TCP ports, in which a listener has one port for each broker id. It is written as FIRST-LAST, and includes both
+// ends.
 type PortRange struct{ First, Last int }
 
-// Acks is how many replicas confirm a mirrored batch.
+// Acks is the value of a mirror's setting acks. It says whether all in-sync replicas on the destination must acknowledge a mirrored batch,
+// or only the leader.
 type Acks string
 
 // The two settings of acks.
@@ -33,10 +35,10 @@ var units = []struct {
 	factor int64
 }{{"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}}
 
-// sizeRE allows no fraction of three digits, because 1.000 may mean a thousand.
+// sizeRE matches a size with an optional unit. It allows at most two decimal places, because 1.000 may mean a thousand.
 var sizeRE = regexp.MustCompile(`^\+?(\d+(?:\.\d\d?)?)\s*(?:([kmg])(i?)(b?)|b?)$`)
 
-// parse takes GB for a power of ten, and GiB, Gi and Java's g for a power of two.
+// parse parses a size. Units such as GB are powers of ten. Units such as GiB, Gi and Java's g are powers of two.
 func (b *Bytes) parse(t string) error {
 	s := strings.TrimSpace(t)
 	if m := sizeRE.FindStringSubmatch(strings.ToLower(s)); m != nil {
@@ -90,7 +92,7 @@ func (d *Duration) parse(t string) error {
 // Std converts d to a time.Duration.
 func (d Duration) Std() time.Duration { return time.Duration(d) }
 
-// String leaves out the zero tail that time.Duration writes (1h0m0s).
+// String formats d without trailing zero units: 1h instead of 1h0m0s.
 func (d Duration) String() string {
 	s := time.Duration(d).String()
 	if strings.HasSuffix(s, "m0s") {
@@ -117,7 +119,7 @@ func (p *PortRange) parse(t string) error {
 	return nil
 }
 
-// Port is the port of broker id, false when the range has none for it.
+// Port returns the port for a broker id, or false if the range has no port for that id.
 func (p PortRange) Port(id int32) (int, bool) {
 	if id < 0 || int64(id) > int64(p.Last-p.First) {
 		return 0, false
@@ -145,13 +147,14 @@ func (a *Acks) parse(t string) error {
 	return nil
 }
 
-// ProxyProtocol is whether clients' connections begin with a PROXY header.
+// ProxyProtocol is the value of a listener's setting proxy_protocol. It says whether connections may or must begin with a PROXY header, in
+// which a load balancer passes on the client's address.
 type ProxyProtocol string
 
-// ClientAuth is whether clients must show a certificate.
+// ClientAuth is the value of a listener's setting tls.client_auth, which says whether clients must present a TLS certificate.
 type ClientAuth string
 
-// TLSVersion is a version of TLS.
+// TLSVersion is the value of the setting min_version: the lowest version of TLS that a connection may use.
 type TLSVersion string
 
 // These are the values of ProxyProtocol, ClientAuth and TLSVersion. An empty value selects the default.
@@ -169,19 +172,19 @@ const (
 )
 
 func (p *ProxyProtocol) parse(t string) error {
-	return word(t, p, ProxyOff, ProxyAllowed, ProxyRequired)
+	return parseEnum(t, p, ProxyOff, ProxyAllowed, ProxyRequired)
 }
 
 func (a *ClientAuth) parse(t string) error {
-	return word(t, a, ClientAuthNone, ClientAuthOptional, ClientAuthRequired)
+	return parseEnum(t, a, ClientAuthNone, ClientAuthOptional, ClientAuthRequired)
 }
 
 func (v *TLSVersion) parse(t string) error {
-	return word(strings.TrimPrefix(strings.TrimSpace(t), "TLSv"), v, TLS12, TLS13)
+	return parseEnum(strings.TrimPrefix(strings.TrimSpace(t), "TLSv"), v, TLS12, TLS13)
 }
 
-// word stores text if it is one of the allowed words, in any case.
-func word[T ~string](text string, to *T, all ...T) error {
+// parseEnum finds text among the allowed values, ignoring case, and stores the matching value in *to.
+func parseEnum[T ~string](text string, to *T, all ...T) error {
 	i := slices.IndexFunc(all, func(w T) bool { return strings.EqualFold(string(w), strings.TrimSpace(text)) })
 	if i < 0 {
 		return fmt.Errorf("%q is none of %v", strings.TrimSpace(text), all)
@@ -190,7 +193,8 @@ func word[T ~string](text string, to *T, all ...T) error {
 	return nil
 }
 
-// OnExclude says what happens to a mirrored topic that becomes excluded.
+// OnExclude is the value of the setting topics.on_exclude. It says what happens to a mirrored topic when topics.exclude begins to match it:
+// the copy is failed over, or it is no longer updated and stays read-only.
 type OnExclude string
 
 // The settings of topics.on_exclude.
@@ -200,13 +204,14 @@ const (
 )
 
 func (o *OnExclude) parse(t string) error {
-	if word(t, o, "stop") == nil { // its name up to release 0.3
+	if parseEnum(t, o, "stop") == nil { // Up to release 0.3, the value "failover" was called "stop".
 		t = string(OnExcludeFailover)
 	}
-	return word(t, o, OnExcludeFailover, OnExcludeHold)
+	return parseEnum(t, o, OnExcludeFailover, OnExcludeHold)
 }
 
-// SourceIDs says which topics clients see under the source's topic id.
+// SourceIDs is the value of the setting topics.source_ids. It says for which mirrored topics the proxy gives clients the source's topic id
+// instead of the destination's.
 type SourceIDs string
 
 // The settings of topics.source_ids.
@@ -216,10 +221,11 @@ const (
 )
 
 func (s *SourceIDs) parse(t string) error {
-	return word(t, s, SourceIDsNew, SourceIDsAll)
+	return parseEnum(t, s, SourceIDsNew, SourceIDsAll)
 }
 
-// CopyQuotas says when client quotas are copied.
+// CopyQuotas is the value of the setting copy_quotas. It says whether a mirror copies the source's client quotas always, never, or only if
+// it also copies ACLs.
 type CopyQuotas string
 
 // The settings of copy_quotas.
@@ -230,7 +236,7 @@ const (
 )
 
 func (q *CopyQuotas) parse(t string) error {
-	return word(t, q, CopyQuotasWithACLs, CopyQuotasAlways, CopyQuotasNever)
+	return parseEnum(t, q, CopyQuotasWithACLs, CopyQuotasAlways, CopyQuotasNever)
 }
 
 // CopiesQuotas reports whether the mirror changes the destination's quotas.
@@ -241,6 +247,6 @@ func (m *Mirror) CopiesQuotas() bool {
 	case CopyQuotasNever:
 		return false
 	}
-	// With with_acls, quotas are copied if ACLs are. A dry run copies neither.
+	// With the value with_acls, quotas are copied only if ACLs are copied. A dry run copies neither.
 	return m.ACLs.Enabled && !m.ACLs.DryRun
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Wave is a part of a mirror that is switched by itself.
+// Wave is the configuration of one wave: the clients, topics and groups of a mirror that are switched to the other cluster together,
+// separately from the rest of the mirror.
 type Wave struct {
 	Name    string      `yaml:"name" doc:"Commands take it as a mirror's name, so it must differ from those of all mirrors and waves."`
 	Clients WaveClients `yaml:"clients" doc:"The connections of the mirror's front that move with the wave. One match in any list is enough. This grants no rights."`
@@ -17,17 +18,18 @@ type Wave struct {
 	Groups  []string    `yaml:"groups" doc:"RE2 expressions for groups that move with the wave even if no front has seen their members."`
 }
 
-// WaveClients selects connections by what is known before their login.
+// WaveClients is the part of a wave's configuration that selects the wave's client connections. It uses only what is known before the SASL
+// login: the client id, the certificate's subject and the network address.
 type WaveClients struct {
 	IDs      []string `yaml:"ids" doc:"RE2 expressions for the first 128 bytes of client.id."`
 	Subjects []string `yaml:"subjects" doc:"RE2 expressions for the subject of a certificate that the listener has verified, as in CN=billing,O=Example."`
 	Networks []string `yaml:"networks" doc:"Addresses or networks, as in 10.1.0.0/16. Behind a load balancer this needs proxy_protocol."`
 }
 
-// Whole returns the name of the mirror that m is a wave of, or else its own.
-func (m *Mirror) Whole() string { return cmp.Or(m.of, m.Name) }
+// MirrorName returns the name of m. If m represents a wave, it returns the name of the mirror that contains the wave.
+func (m *Mirror) MirrorName() string { return cmp.Or(m.parentName, m.Name) }
 
-// Selection returns the compiled waves of a mirror that has been checked.
+// Selection compiles the expressions of the mirror's waves. The mirror's configuration must have been validated.
 func (m *Mirror) Selection() (*waves.Selection, error) {
 	all := make([]waves.Wave, len(m.Waves))
 	for i, w := range m.Waves {
@@ -40,22 +42,23 @@ func (m *Mirror) Selection() (*waves.Selection, error) {
 			Networks: w.Clients.Networks,
 		}
 	}
-	return waves.Select(m.Whole(), all...)
+	return waves.Select(m.MirrorName(), all...)
 }
 
-// Has reports whether a name is that of the whole mirror or of one of its waves.
-func (m *Mirror) Has(name string) bool {
-	return name == m.Whole() || slices.ContainsFunc(m.Waves, func(w Wave) bool { return w.Name == name })
+// HasName reports whether name is the name of the mirror or of one of the mirror's waves.
+func (m *Mirror) HasName(name string) bool {
+	return name == m.MirrorName() || slices.ContainsFunc(m.Waves, func(w Wave) bool { return w.Name == name })
 }
 
-// MirrorsAndWaves returns each mirror, followed by a copy for each of its waves that has the wave's name.
+// MirrorsAndWaves returns each mirror, followed by one entry for each of the mirror's waves. A wave's entry is a copy of the mirror's
+// entry, with the wave's name.
 func (c *Config) MirrorsAndWaves() (all []Mirror) {
 	for _, m := range c.Mirrors {
 		all = append(all, m)
 		for _, w := range m.Waves {
 			part := m
 			part.Name = w.Name
-			part.of = m.Name
+			part.parentName = m.Name
 			if part.SourceAdmin.Address != "" {
 				part.SourceAdmin.Mirror = w.Name
 			}
@@ -65,7 +68,7 @@ func (c *Config) MirrorsAndWaves() (all []Mirror) {
 	return all
 }
 
-// MirrorNamed returns an entry of [Config.MirrorsAndWaves], or nil.
+// MirrorNamed returns the mirror or the wave with that name from [Config.MirrorsAndWaves], or nil.
 func (c *Config) MirrorNamed(name string) *Mirror {
 	all := c.MirrorsAndWaves()
 	if i := slices.IndexFunc(all, func(m Mirror) bool { return m.Name == name }); i >= 0 {
@@ -74,7 +77,7 @@ func (c *Config) MirrorNamed(name string) *Mirror {
 	return nil
 }
 
-func (c *Config) checkWaves(bad report) {
+func (c *Config) checkWaves(bad reportFunc) {
 	taken := map[string]bool{}
 	for i := range c.Mirrors {
 		taken[c.Mirrors[i].Name] = true
@@ -91,7 +94,7 @@ func (c *Config) checkWaves(bad report) {
 	}
 }
 
-func (w *Wave) check(key string, bad report) {
+func (w *Wave) check(key string, bad reportFunc) {
 	if !mirrorName.MatchString(w.Name) {
 		bad(key+".name", "%q: a name is letters, digits, dot, dash and underscore", w.Name)
 	}

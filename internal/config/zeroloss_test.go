@@ -31,17 +31,17 @@ func TestZeroLossIsRefusedWhereItCannotHold(t *testing.T) {
 
 	without := parse(t, fmt.Sprintf(pair, "acks: all"))
 	with := parse(t, fmt.Sprintf(pair, "zero_loss: {topics: [t]}"))
-	require.Equal(t, Hold, with.Mirrors[0].ZeroLoss.WithoutStandby)
+	require.Equal(t, WithoutStandbyHold, with.Mirrors[0].ZeroLoss.WithoutStandby)
 	require.NotContains(t, without.Mirrors[0].Fingerprint(), "zero_loss", "an earlier release would seem to differ")
 	require.Contains(t, with.Mirrors[0].Fingerprint(), "zero_loss")
 	all := parse(t, fmt.Sprintf(pair, `zero_loss: {topics: [".*"]}`))
 	exact := parse(t, fmt.Sprintf(pair, "zero_loss: {transactions: true}"))
 	require.NotEqual(t, all.Mirrors[0].Fingerprint(), exact.Mirrors[0].Fingerprint())
-	require.Equal(t, all.Mirrors[0].ZeroLoss.Covered(), exact.Mirrors[0].ZeroLoss.Covered())
+	require.Equal(t, all.Mirrors[0].ZeroLoss.ProtectedTopics(), exact.Mirrors[0].ZeroLoss.ProtectedTopics())
 	for _, key := range Changes(with, exact) {
-		require.True(t, Reloadable(key) && OfMirrors(key), key)
+		require.True(t, Reloadable(key) && RestartsMirrors(key), key)
 	}
 	for _, key := range Changes(without, with) {
-		require.True(t, Reloadable(key) && OfMirrors(key), key)
+		require.True(t, Reloadable(key) && RestartsMirrors(key), key)
 	}
 }

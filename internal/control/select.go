@@ -319,7 +319,7 @@ func (s *Service) stale() error {
 			Remedy: bringBack.Words,
 			Named:  bringBack.Commands,
 		}
-	case silence > timing.ReportLife:
+	case silence > timing.ReportTTL:
 		return &Error{
 			Kind: Unavailable,
 			Cause: fmt.Sprintf("the destination is down or cut off: it has not answered for %v, and this needs its ledger",

@@ -12,21 +12,24 @@ import (
 //go:embed figures.json
 var figures []byte
 
-// Figures are the medians that an estimate is made from.
+// Figures are the benchmark results (medians of throughput, CPU time and memory) from which Lockstep estimates the resources that an
+// instance needs.
 type Figures struct {
-	Machine     string  `json:"machine"`
-	Date        string  `json:"date"`
-	Steady      Point   `json:"steady"` // a low rate, at which requests cost more than bytes
-	CatchUpMBs  float64 `json:"catch_up_mb_s"`
-	MirrorCPU   float64 `json:"mirror_cpu_s_gb"`
-	ReadCPU     float64 `json:"read_cpu_s_gb"`
-	MirrorMB    float64 `json:"mirror_rss_mb"`
-	ReadMB      float64 `json:"read_rss_mb"`
-	PartitionMB float64 `json:"partition_rss_mb"`
+	Machine string `json:"machine"`
+	Date    string `json:"date"`
+	// measured at a low rate, at which the cost depends more on the number of requests than on the bytes
+	Steady      SteadyLoad `json:"steady"`
+	CatchUpMBs  float64    `json:"catch_up_mb_s"`
+	MirrorCPU   float64    `json:"mirror_cpu_s_gb"`
+	ReadCPU     float64    `json:"read_cpu_s_gb"`
+	MirrorMB    float64    `json:"mirror_rss_mb"`
+	ReadMB      float64    `json:"read_rss_mb"`
+	PartitionMB float64    `json:"partition_rss_mb"`
 }
 
-// Point is a measured steady flow that is mirrored and read once through the proxy.
-type Point struct {
+// SteadyLoad is the result of a benchmark in which records are mirrored at a constant rate and read once through the proxy: the rate, the
+// CPU cores used, and the 99th percentile of the latency.
+type SteadyLoad struct {
 	MBs   float64 `json:"mb_s"`
 	Cores float64 `json:"cores"`
 	P99Ms float64 `json:"p99_ms"`
@@ -41,17 +44,20 @@ func Measured() Figures {
 	return f
 }
 
-// Estimate is what one instance needs. P99Ms is NaN above the measured rate, because latency can't be extrapolated.
+// Estimate is the estimated CPU, memory and latency of one instance under a given load. P99Ms is NaN for a load above the measured rate,
+// because latency can't be extrapolated.
 type Estimate struct {
 	Cores, MemoryMB, P99Ms float64
 	Basis                  string // how Cores and P99Ms follow from the measurements
 }
 
-// Estimate assumes that the instance mirrors mbs megabytes a second, and that one consumer reads them through it.
+// Estimate estimates the needs of an instance that mirrors mbs megabytes a second, while one consumer reads the same records through the
+// instance's proxy.
 func (f Figures) Estimate(mbs float64, partitions int) Estimate {
 	// The rate doesn't matter for memory, because every mirror has to catch up at full speed at times.
 	e := Estimate{MemoryMB: f.MirrorMB + f.ReadMB + float64(partitions)*f.PartitionMB}
-	// At higher rates the batches grow and the requests don't, so the rest costs what it does at full speed.
+	// Above the measured steady rate, batches get larger while the number of requests stays the same. So each additional byte costs as much
+	// CPU as it does at full speed.
 	e.Cores = f.Steady.Cores
 	e.P99Ms = f.Steady.P99Ms
 	e.Basis = fmt.Sprintf("as measured at %.0f MB/s", f.Steady.MBs)
@@ -72,7 +78,7 @@ func (e Estimate) CPU() string { return fmt.Sprintf("%.1f cores", math.Ceil(e.Co
 // Memory formats the memory, rounded up.
 func (e Estimate) Memory() string { return Size(math.Ceil(e.MemoryMB/10) * 10e6) }
 
-// Latency formats the time within which 99 % of the records are readable on the mirror.
+// Latency formats the time within which 99 % of the records are readable on the destination.
 func (e Estimate) Latency() string {
 	if math.IsNaN(e.P99Ms) {
 		return "not measured"
@@ -80,7 +86,7 @@ func (e Estimate) Latency() string {
 	return fmt.Sprintf("%.1f ms", e.P99Ms)
 }
 
-// PerDay formats what a rate in MB/s adds up to in a day.
+// PerDay formats the amount of data that a rate in MB/s transfers in a day.
 func PerDay(mbs float64) string { return Size(mbs * 1e6 * 24 * 60 * 60) }
 
 // Size formats bytes with three digits and a decimal unit.

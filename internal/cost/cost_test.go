@@ -8,7 +8,7 @@ import (
 
 func TestEstimate(t *testing.T) {
 	f := Figures{
-		Steady:     Point{MBs: 1, Cores: 0.15, P99Ms: 2},
+		Steady:     SteadyLoad{MBs: 1, Cores: 0.15, P99Ms: 2},
 		CatchUpMBs: 600, MirrorCPU: 0.6, ReadCPU: 0.4, MirrorMB: 60, ReadMB: 121, PartitionMB: 0.05,
 	}
 	for mbs, want := range map[float64][]string{

@@ -54,7 +54,7 @@ type Session struct {
 	writer *ledger.Writer
 
 	// acquiring serialises the ledger writes of a rewrite, so that the writes for two partitions don't fence each other's transactions.
-	acquiring turn.Turn
+	acquiring turn.Lock
 }
 
 // With reads the ledger, and calls f with a session that ends when f returns.

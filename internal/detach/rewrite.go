@@ -196,10 +196,10 @@ func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	if err := s.putNote(ctx, l.Topic, note); err != nil {
 		return err
 	}
-	if err := s.acquiring.Take(ctx); err != nil {
+	if err := s.acquiring.Acquire(ctx); err != nil {
 		return err
 	}
-	defer s.acquiring.End()
+	defer s.acquiring.Release()
 	return retry(ctx, func() error {
 		if err := s.checkNotTakenOver(ctx, l.Topic); err != nil {
 			return err

@@ -209,8 +209,8 @@ func (v *View) HasFront(mirror string, now time.Time) bool {
 	if registered || left.IsZero() {
 		return registered
 	}
-	return now.Sub(left) < timing.FrontReturns || !slices.ContainsFunc(v.Instances(), func(i *Instance) bool {
-		return now.Before(i.Lease) && !i.Started.IsZero() && now.Sub(i.Started) >= timing.FrontReturns
+	return now.Sub(left) < timing.FrontRestartGrace || !slices.ContainsFunc(v.Instances(), func(i *Instance) bool {
+		return now.Before(i.Lease) && !i.Started.IsZero() && now.Sub(i.Started) >= timing.FrontRestartGrace
 	})
 }
 

@@ -114,7 +114,7 @@ func TestW38AFrontOutlastsItsRestart(t *testing.T) {
 		run("killed", back.Add(-2*time.Hour), back.Add(-time.Minute))
 		require.True(t, v.HasFront("front", time.Now()), "it restarts beside an instance without a front")
 		run("a", back, back.Add(time.Hour))
-		require.True(t, v.HasFront("front", back.Add(timing.FrontReturns/2)), "its instance has only just come back")
-		require.False(t, v.HasFront("front", back.Add(timing.FrontReturns)))
+		require.True(t, v.HasFront("front", back.Add(timing.FrontRestartGrace/2)), "its instance has only just come back")
+		require.False(t, v.HasFront("front", back.Add(timing.FrontRestartGrace)))
 	})
 }

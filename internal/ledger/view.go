@@ -195,10 +195,10 @@ func (v *View) FreshAt() time.Time {
 	return time.Time{}
 }
 
-// SilentAt returns the latest time at which the ledger had gone unread for longer than [timing.UnheardAfter], or zero if that never
+// SilentAt returns the latest time at which the ledger had gone unread for longer than [timing.LedgerSilentAfter], or zero if that never
 // happened. While such an interruption lasts, SilentAt returns the current time.
 func (v *View) SilentAt() time.Time {
-	if at := v.freshAt.Load(); at != nil && time.Since(*at) > timing.UnheardAfter {
+	if at := v.freshAt.Load(); at != nil && time.Since(*at) > timing.LedgerSilentAfter {
 		return time.Now()
 	}
 	return *cmp.Or(v.resumedAt.Load(), new(time.Time))
@@ -500,7 +500,7 @@ func (v *View) updateFreshness() {
 		return
 	}
 
-	if was := v.freshAt.Load(); was != nil && oldest.Sub(*was) > timing.UnheardAfter {
+	if was := v.freshAt.Load(); was != nil && oldest.Sub(*was) > timing.LedgerSilentAfter {
 		// Store resumedAt before freshAt. Otherwise SilentAt could miss both the interruption and its end.
 		v.resumedAt.Store(new(time.Now()))
 	}

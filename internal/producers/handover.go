@@ -103,7 +103,7 @@ func (o Handover) UsedSinceSwitch(now *Holder) bool {
 	return now.Epoch != was.Epoch && (!was.Open() || !now.aborted())
 }
 
-// holderOf returns the coordinator's entry, Remote or Local, that describes a moved producer.
+// ticketCachePrincipal returns the coordinator's entry, Remote or Local, that describes a moved producer.
 func (o Handover) holderOf(t Txn) *Holder {
 	if o.Remote.isCurrent(t) {
 		return o.Remote

@@ -1,8 +1,9 @@
-// Package ratelimit holds a mirror to a number of bytes per second, and lets partitions that are caught up go first.
+// Package ratelimit limits a mirror to a number of bytes per second, and gives priority to partitions that are caught up.
 //
-// The size of a Fetch answer is known only afterwards, so the limiter keeps debts, not tokens. There are two. Live
-// traffic, of partitions that are caught up, waits only for its own debt. A backlog waits for the debt of all traffic,
-// and so gets what the live traffic leaves.
+// The size of a Fetch response is known only after the response has arrived. So the limiter doesn't hand out tokens in advance, but counts
+// the bytes that were fetched beyond the rate as a debt. It keeps two debts: one for the partitions that are caught up, and one for all
+// partitions. Partitions that are caught up wait only until their own debt is paid. Partitions with a backlog wait until the debt of all
+// partitions is paid, and so get only the rest of the rate.
 package ratelimit
 
 import (
@@ -16,110 +17,118 @@ import (
 )
 
 const (
-	// credit is for how long an unused rate is saved up.
-	credit = time.Second
-	// turns is into how many requests a second's bytes are divided.
-	turns = 4
-	// leastTurn keeps the requests of a very low rate from being mostly headers.
-	leastTurn = 16 << 10
-	// mostOwed bounds the debt that live traffic leaves to a backlog, which would otherwise wait long after a peak.
-	mostOwed = 30 * time.Second
-	// recheck is how soon a waiter notices a new rate.
-	recheck = 250 * time.Millisecond
+	// maxSavedTime limits bursts: at most the unused bytes of this much time can be saved up for later.
+	maxSavedTime = time.Second
+	// requestsPerSecond is the number of requests among which the bytes of one second are divided.
+	requestsPerSecond = 4
+	// minRequestBytes is the lower bound on the bytes that one request may fetch. Without it, the traffic at a very low rate would be
+	// mostly headers.
+	minRequestBytes = 16 << 10
+	// maxDebtTime limits the debt that caught-up partitions can cause for partitions with a backlog, measured as the time needed to pay the
+	// debt. Without the limit, a backlog would have to wait long after a peak.
+	maxDebtTime = 30 * time.Second
+	// recheckInterval is the longest time that a caller waits before it checks the limit again, and so notices a new rate.
+	recheckInterval = 250 * time.Millisecond
 )
 
-// Rates are bytes per second. The zero value sets no limit.
+// Rates are the limits, in bytes per second, at which one instance may fetch for a mirror: one limit for the partitions that are caught up,
+// and one for all partitions. The zero value sets no limit.
 type Rates struct {
-	Live int64 // for live traffic alone
-	All  int64 // for live traffic and backlogs together
+	CaughtUp int64 // the limit for the partitions that are caught up
+	All      int64 // the limit for all partitions together, including those with a backlog
 }
 
-// debt is the bytes that were taken ahead of a rate.
+// debt is a rate limiter's account of the bytes that were fetched and the bytes that the rate has allowed so far. While more bytes were
+// fetched than allowed, further requests must wait.
 type debt struct {
 	paid  float64 // all bytes that the rate has allowed so far
 	taken float64
 }
 
 func (d *debt) pay(rate int64, elapsed time.Duration) {
-	d.paid = min(d.paid+float64(rate)*elapsed.Seconds(), d.taken+float64(rate)*credit.Seconds())
+	d.paid = min(d.paid+float64(rate)*elapsed.Seconds(), d.taken+float64(rate)*maxSavedTime.Seconds())
 }
 
-// owe takes n bytes, but forgives those that would take longer than mostOwed to pay.
-func (d *debt) owe(n int, rate int64) {
-	d.taken += min(float64(n), max(d.paid+float64(rate)*mostOwed.Seconds()-d.taken, 0))
+// addCapped adds n bytes to the debt, but not beyond the amount that the rate pays off within maxDebtTime.
+func (d *debt) addCapped(n int, rate int64) {
+	d.taken += min(float64(n), max(d.paid+float64(rate)*maxDebtTime.Seconds()-d.taken, 0))
 }
 
-// until returns how long it takes to pay up to a mark.
-func (d *debt) until(mark float64, rate int64) time.Duration {
-	// Bytes that were booked before the mark may have been given back, and nobody pays for those.
-	mark = min(mark, d.taken)
-	if mark <= d.paid {
+// waitTime returns how long to wait until d.paid reaches target, but at most recheckInterval.
+func (d *debt) waitTime(target float64, rate int64) time.Duration {
+	// The target may include reserved bytes that turned out not to be used. Those bytes don't have to be paid.
+	target = min(target, d.taken)
+	if target <= d.paid {
 		return 0
 	}
-	return max(time.Duration(min((mark-d.paid)/float64(rate), recheck.Seconds())*float64(time.Second)), time.Millisecond)
+	return max(time.Duration(min((target-d.paid)/float64(rate), recheckInterval.Seconds())*float64(time.Second)), time.Millisecond)
 }
 
-// Limiter is one instance's share of a mirror's limit. The zero value limits nothing, and so does a nil Limiter.
+// Limiter is a rate limiter that enforces one instance's share of a mirror's limit in bytes per second. The zero value limits nothing, and
+// neither does a nil Limiter.
 type Limiter struct {
-	mu        sync.Mutex
-	rates     Rates
-	at        time.Time // up to when the debts are paid
-	live, all debt
-	liveBytes int64
-	held      time.Time // when somebody last had to wait
-	left      []Reader  // the turns that callers of Wait have booked and not taken, oldest first
+	mu            sync.Mutex
+	rates         Rates
+	paidUntil     time.Time // the time at which the debts were last reduced
+	caughtUp, all debt
+	caughtUpBytes int64
+	lastThrottled time.Time // when the limit last made a caller wait
+	abandoned     []Reader  // the reservations of cancelled calls of Wait, oldest first
 }
 
-// Set changes the rates. What is owed is then paid at the new ones.
+// Set changes the rates. Existing debts are then paid at the new rates.
 func (l *Limiter) Set(r Rates, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pay(now)
 	if r == (Rates{}) {
-		l.live.paid = l.live.taken
+		l.caughtUp.paid = l.caughtUp.taken
 		l.all.paid = l.all.taken
-		l.held = time.Time{}
+		l.lastThrottled = time.Time{}
 	} else {
-		r = Rates{max(r.Live, 1), max(r.All, 1)}
+		r = Rates{max(r.CaughtUp, 1), max(r.All, 1)}
 	}
 	l.rates = r
 }
 
-// pay reports whether there is a limit. mu is held.
+// pay reduces the debts by the bytes that the rates have allowed since the last call, and reports whether a limit is set. The caller must
+// hold mu.
 func (l *Limiter) pay(now time.Time) bool {
-	if elapsed := now.Sub(l.at); elapsed > 0 {
-		l.live.pay(l.rates.Live, elapsed)
+	if elapsed := now.Sub(l.paidUntil); elapsed > 0 {
+		l.caughtUp.pay(l.rates.CaughtUp, elapsed)
 		l.all.pay(l.rates.All, elapsed)
-		l.at = now
+		l.paidUntil = now
 	}
 	return l.rates != Rates{}
 }
 
-// Use returns the live bytes so far, and when the limit last made somebody wait.
-func (l *Limiter) Use() (liveBytes int64, held time.Time) {
+// Usage returns the total bytes fetched for caught-up partitions, and the time at which the limit last made a caller wait.
+func (l *Limiter) Usage() (caughtUpBytes int64, lastThrottled time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.liveBytes, l.held
+	return l.caughtUpBytes, l.lastThrottled
 }
 
-// Charge counts n bytes of live traffic that has not waited for the limit. The debt that it leaves to others is bounded.
+// Charge counts n bytes that were fetched for caught-up partitions without waiting for the limit. The resulting debt, which delays other
+// requests, is capped at maxDebtTime.
 func (l *Limiter) Charge(now time.Time, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.liveBytes += int64(n)
+	l.caughtUpBytes += int64(n)
 	if l.pay(now) {
-		l.live.owe(n, l.rates.Live)
-		l.all.owe(n, l.rates.All)
+		l.caughtUp.addCapped(n, l.rates.CaughtUp)
+		l.all.addCapped(n, l.rates.All)
 	}
 }
 
-// Wait returns when n bytes of a backlog may be moved, and counts them. If ctx ends first, the next call gets this one's
-// turn. Callers that give up and ask again would otherwise run up a debt that is never paid.
+// Wait blocks until the limit allows n bytes of a backlog to be transferred, and counts those bytes. If ctx ends first, the next call of
+// Wait takes over this call's reservation. Otherwise callers that give up and retry would reserve bytes again and again, and the debt would
+// never be paid.
 func (l *Limiter) Wait(ctx context.Context, n int) error {
 	if l == nil {
 		return nil
 	}
-	r := l.resume()
+	r := l.takeAbandoned()
 	for {
 		now := time.Now()
 		p := r.permit(now, true, n, n)
@@ -127,56 +136,59 @@ func (l *Limiter) Wait(ctx context.Context, n int) error {
 			r.Done(now, p, 0, n)
 			return nil
 		}
-		if !backoff.Sleep(ctx, p.Again) {
-			l.leave(r)
+		if !backoff.Sleep(ctx, p.RetryAfter) {
+			l.abandon(r)
 			return ctx.Err()
 		}
 	}
 }
 
-// resume returns a reader that has the oldest turn that was left, or else none.
-func (l *Limiter) resume() Reader {
+// takeAbandoned returns the Reader with the oldest reservation of a cancelled Wait. If there is none, it returns a Reader without a
+// reservation.
+func (l *Limiter) takeAbandoned() Reader {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.left) == 0 {
+	if len(l.abandoned) == 0 {
 		return Reader{Limiter: l}
 	}
-	r := l.left[0]
-	l.left = l.left[1:]
+	r := l.abandoned[0]
+	l.abandoned = l.abandoned[1:]
 	return r
 }
 
-func (l *Limiter) leave(r Reader) {
+func (l *Limiter) abandon(r Reader) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.left = append(l.left, r)
-	slices.SortFunc(l.left, func(a, b Reader) int { return cmp.Compare(a.turn, b.turn) })
+	l.abandoned = append(l.abandoned, r)
+	slices.SortFunc(l.abandoned, func(a, b Reader) int { return cmp.Compare(a.readyAt, b.readyAt) })
 }
 
-// Reader sends one request at a time. Readers with a backlog take turns in the order in which they have asked.
+// Reader is a handle on a mirror's rate limiter for one caller that sends Fetch requests one at a time. It holds the caller's reservation
+// of bytes for partitions with a backlog. Reservations are served in the order in which they were made.
 type Reader struct {
 	Limiter *Limiter
 
-	booked int     // the bytes of its next turn, which are counted already
-	turn   float64 // that turn comes when so much is paid
+	reserved int     // the bytes reserved for the next request with a backlog, which are already counted as debt
+	readyAt  float64 // the reservation may be used when the paid bytes of Limiter.all reach this value
 }
 
-// Permit says which partitions the next request may ask for.
+// Permit is the rate limiter's decision about a mirror's next Fetch request: whether it may include the partitions that are caught up,
+// whether it may include those with a backlog, and how many bytes it may fetch.
 type Permit struct {
-	Limited       bool // there is a limit
-	Live, Backlog bool
-	MaxBytes      int32         // of the answer
-	Again         time.Duration // when to ask again for what is not permitted
+	Limited           bool // whether a limit is set at all
+	CaughtUp, Backlog bool
+	MaxBytes          int32         // the maximum size of the response
+	RetryAfter        time.Duration // how long to wait before trying again for the partitions that are not permitted
 }
 
-// Permit decides about a request whose answer may have up to most bytes. backlog says that a partition is behind. Call
-// Done after the request.
+// Permit decides what the next Fetch request may fetch. The argument most is the largest response size that the caller wants, and backlog
+// says whether some partition is behind. The caller must call Done after the request.
 func (r *Reader) Permit(now time.Time, backlog bool, most int32) Permit {
-	return r.permit(now, backlog, min(leastTurn, int(most)), int(most))
+	return r.permit(now, backlog, min(minRequestBytes, int(most)), int(most))
 }
 
 func (r *Reader) permit(now time.Time, backlog bool, least, most int) Permit {
-	p := Permit{Live: true, Backlog: true, MaxBytes: int32(most)}
+	p := Permit{CaughtUp: true, Backlog: true, MaxBytes: int32(most)}
 	l := r.Limiter
 	if l == nil {
 		return p
@@ -184,51 +196,51 @@ func (r *Reader) permit(now time.Time, backlog bool, least, most int) Permit {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.pay(now) {
-		r.booked = 0
+		r.reserved = 0
 		return p
 	}
 	p.Limited = true
-	size := func(rate int64) int { return int(min(max(rate/turns, int64(least)), int64(most))) }
-	if backlog && r.booked == 0 {
-		r.booked = size(l.rates.All)
-		r.turn = l.all.taken
-		l.all.taken += float64(r.booked)
+	size := func(rate int64) int { return int(min(max(rate/requestsPerSecond, int64(least)), int64(most))) }
+	if backlog && r.reserved == 0 {
+		r.reserved = size(l.rates.All)
+		r.readyAt = l.all.taken
+		l.all.taken += float64(r.reserved)
 	}
-	p.MaxBytes = int32(size(l.rates.Live))
-	p.Again = l.live.until(l.live.taken, l.rates.Live)
-	p.Live = p.Again == 0
-	p.Backlog = backlog && p.Live
+	p.MaxBytes = int32(size(l.rates.CaughtUp))
+	p.RetryAfter = l.caughtUp.waitTime(l.caughtUp.taken, l.rates.CaughtUp)
+	p.CaughtUp = p.RetryAfter == 0
+	p.Backlog = backlog && p.CaughtUp
 	if p.Backlog {
-		p.Again = l.all.until(r.turn, l.rates.All)
-		if p.Again > 0 {
+		p.RetryAfter = l.all.waitTime(r.readyAt, l.rates.All)
+		if p.RetryAfter > 0 {
 			p.Backlog = false
 		} else {
-			p.MaxBytes = int32(r.booked)
+			p.MaxBytes = int32(r.reserved)
 		}
 	}
-	if p.Again > 0 {
-		l.held = now
+	if p.RetryAfter > 0 {
+		l.lastThrottled = now
 	}
 	return p
 }
 
-// Done counts the bytes that a request has brought.
-func (r *Reader) Done(now time.Time, p Permit, live, backlog int) {
+// Done counts the bytes that a request has fetched, for caught-up partitions and for partitions with a backlog.
+func (r *Reader) Done(now time.Time, p Permit, caughtUp, backlog int) {
 	l := r.Limiter
 	if l == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.liveBytes += int64(live)
+	l.caughtUpBytes += int64(caughtUp)
 	if !l.pay(now) {
 		return
 	}
 	if p.Backlog {
-		backlog -= r.booked
-		r.booked = 0
+		backlog -= r.reserved
+		r.reserved = 0
 	}
-	l.live.taken += float64(live)
-	l.all.owe(live, l.rates.All)
+	l.caughtUp.taken += float64(caughtUp)
+	l.all.addCapped(caughtUp, l.rates.All)
 	l.all.taken += float64(backlog)
 }

@@ -31,7 +31,7 @@ func run(l *Limiter, now *time.Time, d time.Duration, all ...*source) {
 			s.mostWaiting = max(s.mostWaiting, s.waiting)
 			p := s.Permit(*now, s.batch > 0, 16*mb)
 			var live, backlog int
-			if p.Live {
+			if p.CaughtUp {
 				live = min(s.waiting, int(p.MaxBytes))
 			}
 			if p.Backlog && s.batch > 0 {
@@ -60,7 +60,7 @@ func TestBacklogsShareWhatLiveTrafficLeaves(t *testing.T) {
 	require.InEpsilon(t, 1000*mb, a.backlog+b.backlog+b.live+c.live, 0.02)
 	require.InEpsilon(t, a.backlog, b.backlog, 0.05)
 	require.Less(t, c.mostWaiting, mb/4, "live traffic does not wait")
-	bytes, held := l.Use()
+	bytes, held := l.Usage()
 	require.EqualValues(t, b.live+c.live, bytes)
 	require.WithinDuration(t, *now, held, time.Second)
 }
@@ -90,8 +90,8 @@ func TestANewRateCountsAtOnce(t *testing.T) {
 	require.InEpsilon(t, 100*mb, a.backlog, 0.05)
 
 	l.Set(Rates{}, *now)
-	require.Equal(t, Permit{Live: true, Backlog: true, MaxBytes: mb}, a.Permit(*now, true, mb))
-	_, held := l.Use()
+	require.Equal(t, Permit{CaughtUp: true, Backlog: true, MaxBytes: mb}, a.Permit(*now, true, mb))
+	_, held := l.Usage()
 	require.Zero(t, held)
 }
 
@@ -142,7 +142,7 @@ func TestWaitersThatGiveUpLeaveNoDebt(t *testing.T) {
 
 func TestATurnComesAlthoughAnEarlierOneWasNotUsedUp(t *testing.T) {
 	l, now := &Limiter{}, time.Now()
-	l.Set(Rates{Live: 1000, All: 1000}, now)
+	l.Set(Rates{CaughtUp: 1000, All: 1000}, now)
 	first, second := Reader{Limiter: l}, Reader{Limiter: l}
 	p := first.permit(now, true, 10_000, 10_000)
 	require.False(t, second.permit(now, true, 100, 100).Backlog)

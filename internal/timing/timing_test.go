@@ -13,18 +13,18 @@ func TestEachDurationLeavesRoomForThoseThatItRestsOn(t *testing.T) {
 		fetchWait     = 500 * time.Millisecond
 	)
 	for why, pair := range map[string][2]time.Duration{
-		"an idle ledger is read several times within a report's life":         {4 * fetchWait, ReportLife},
-		"the verdict turns before an instance refuses clients":                {ReportLife, Lease},
+		"an idle ledger is read several times within a report's life":         {4 * fetchWait, ReportTTL},
+		"the verdict turns before an instance refuses clients":                {ReportTTL, Lease},
 		"a write that was passed on under a lease may land after that lease":  {Lease, LateWrite},
-		"the verdict counts no record as stored before the spool has it":      {SpoolAfter, InMemory},
-		"a front that starts again at once finds its cluster in use":          {2*ServedEvery + Lease, InUseFor},
-		"a proof outlasts a restart that waits for the ledger":                {2*ProofRenewal + Lease, ProofLife},
-		"a front that restarts is registered before it counts as gone":        {2 * Lease, FrontReturns},
-		"a creation that was passed on under a claim lands before that ends":  {2 * LateWrite, ClaimLife},
-		"an idle ledger doesn't look unheard":                                 {2 * fetchWait, UnheardAfter},
-		"a lift counts as possible before the other site can go on by itself": {UnheardAfter, StalledAfter},
-		"go_on comes before any write is refused":                             {StalledAfter, StandsAfter},
-		"writes are refused before a client sends them again":                 {StandsAfter, clientsResend},
+		"the verdict counts no record as stored before the spool has it":      {SpoolAfter, MaxUnspooledTime},
+		"a front that starts again at once finds its cluster in use":          {2*InUseNoteInterval + Lease, RecentUseLimit},
+		"a proof outlasts a restart that waits for the ledger":                {2*RestartFileRenewal + Lease, RestartFileTTL},
+		"a front that restarts is registered before it counts as gone":        {2 * Lease, FrontRestartGrace},
+		"a creation that was passed on under a claim lands before that ends":  {2 * LateWrite, TopicReservationTTL},
+		"an idle ledger doesn't look unheard":                                 {2 * fetchWait, LedgerSilentAfter},
+		"a lift counts as possible before the other site can go on by itself": {LedgerSilentAfter, AutoLiftAfter},
+		"go_on comes before any write is refused":                             {AutoLiftAfter, RefuseWritesLag},
+		"writes are refused before a client sends them again":                 {RefuseWritesLag, clientsResend},
 		"a held answer comes before its client has given it up":               {HoldGrace, clientsResend},
 	} {
 		require.Less(t, pair[0], pair[1], why)

@@ -1,5 +1,5 @@
-// Package turn lets goroutines take turns at work that waits for the network. A sync.Mutex or sync.Once must not be
-// held for that long: its waiters can't be cancelled, and they stop the clock of a simulation.
+// Package turn provides a lock and a Once for work that waits for the network. A sync.Mutex or a sync.Once must not be held during such
+// work. Goroutines that wait for them can't be cancelled, and halt the fake clock of simulation tests.
 package turn
 
 import (
@@ -7,15 +7,16 @@ import (
 	"sync"
 )
 
-// Turn belongs to one goroutine at a time. The zero value is free.
-type Turn struct {
-	made  sync.Once
-	taken chan struct{}
+// Lock is a mutual exclusion lock that may be held while waiting for the network. Unlike with sync.Mutex, a context can cancel the wait for
+// the lock. The zero value is unlocked.
+type Lock struct {
+	initOnce sync.Once
+	taken    chan struct{}
 }
 
-// Take waits for the turn. If that is free, Take succeeds even after ctx has ended.
-func (t *Turn) Take(ctx context.Context) error {
-	t.made.Do(func() { t.taken = make(chan struct{}, 1) })
+// Acquire waits for the lock, and returns an error if ctx ends first. If the lock is free, Acquire succeeds even if ctx has already ended.
+func (t *Lock) Acquire(ctx context.Context) error {
+	t.initOnce.Do(func() { t.taken = make(chan struct{}, 1) })
 	select {
 	case t.taken <- struct{}{}:
 		return nil
@@ -29,31 +30,32 @@ func (t *Turn) Take(ctx context.Context) error {
 	}
 }
 
-// End gives the turn up.
-func (t *Turn) End() { <-t.taken }
+// Release releases the lock.
+func (t *Lock) Release() { <-t.taken }
 
-// Once shares the answer to one question. The zero value has not asked yet.
+// Once runs a function, such as a network request, only once, and shares the result among all callers. Unlike with sync.Once, a context can
+// cancel a caller's wait for the result. The zero value is ready for use.
 type Once[T any] struct {
-	turn  Turn
-	asked bool
-	value T
-	err   error
+	lock   Lock
+	called bool
+	value  T
+	err    error
 }
 
-// Get calls ask the first time. Later calls wait for its result, and return the same.
-func (o *Once[T]) Get(ctx context.Context, ask func() (T, error)) (value T, _ error) {
-	if err := o.turn.Take(ctx); err != nil {
+// Get calls compute if this is the first call of Get. Later calls wait until compute has returned, and return the same result.
+func (o *Once[T]) Get(ctx context.Context, compute func() (T, error)) (value T, _ error) {
+	if err := o.lock.Acquire(ctx); err != nil {
 		return value, err
 	}
-	defer o.turn.End()
-	if !o.asked {
-		o.asked = true
-		o.value, o.err = ask()
+	defer o.lock.Release()
+	if !o.called {
+		o.called = true
+		o.value, o.err = compute()
 	}
 	return o.value, o.err
 }
 
-// Do is Get for work without a result. It returns early if ctx ends while another call is at work.
+// Do is like Get, but for work without a result. It returns early if ctx ends while another call is doing the work.
 func (o *Once[T]) Do(ctx context.Context, work func()) {
 	_, _ = o.Get(ctx, func() (none T, _ error) {
 		work()
@@ -61,7 +63,7 @@ func (o *Once[T]) Do(ctx context.Context, work func()) {
 	})
 }
 
-// Wake leaves a wake-up in a channel with room for one, unless it has one. It never blocks.
+// Wake sends a wake-up signal to a channel with a capacity of one, unless a signal is already pending. Wake never blocks.
 func Wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

@@ -15,13 +15,13 @@ import (
 
 func TestAWaitEndsWithItsContext(t *testing.T) {
 	fakeclock.Test(t, func(t *testing.T) {
-		var turn Turn
-		require.NoError(t, turn.Take(t.Context()))
+		var turn Lock
+		require.NoError(t, turn.Acquire(t.Context()))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		require.ErrorIs(t, turn.Take(ctx), context.DeadlineExceeded)
-		turn.End()
-		require.NoError(t, turn.Take(ctx), "a free turn needs no wait")
+		require.ErrorIs(t, turn.Acquire(ctx), context.DeadlineExceeded)
+		turn.Release()
+		require.NoError(t, turn.Acquire(ctx), "a free turn needs no wait")
 	})
 }
 

@@ -1,4 +1,4 @@
-// Package version says what build this is.
+// Package version reports the version of this Lockstep binary.
 package version
 
 import (
@@ -8,27 +8,27 @@ import (
 	"strings"
 )
 
-// Version is set by the build (Makefile); empty in plain go builds.
+// Version is the version that the Makefile sets at build time. It is empty after a plain `go build`.
 var Version string
 
-// follows is the newest release that this code includes. docs/changelog.md lists them all.
-const follows = "0.6"
+// latestRelease is the newest release that this code includes. docs/changelog.md lists all releases.
+const latestRelease = "0.6"
 
-// String names the build, as instances tell it to each other.
+// String returns the version and the platform of this build, in the form in which instances report them to each other.
 func String() string {
 	return fmt.Sprintf("lockstep %s (%s, %s/%s)", build(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
-// Release returns a result of [String] without its platform, which may differ among the instances of one release.
+// Release removes the platform from a result of [String], because instances of the same release may run on different platforms.
 func Release(build string) string {
 	release, _, _ := strings.Cut(build, " (")
 	return release
 }
 
-// Full is what `lockstep version` prints: [String] and the release that the build follows.
-func Full() string { return String() + ", follows release " + follows }
+// Full returns the text that `lockstep version` prints: the result of [String], and the newest release that this build includes.
+func Full() string { return String() + ", follows release " + latestRelease }
 
-// build is the module's version, or the commit it was built from.
+// build returns the module's version, or else the commit from which the binary was built.
 func build() string {
 	if Version != "" {
 		return Version

@@ -226,7 +226,7 @@ type ReleasePolicy interface {
 	Passes(n *Need) bool
 	// Lag returns for how long the copy of n's partition is known to have made no progress.
 	Lag(n *Need) time.Duration
-	// Stalled reports whether the front must refuse writes to partitions whose Lag has reached [timing.StandsAfter]. The call is cheap.
+	// Stalled reports whether the front must refuse writes to partitions whose Lag has reached [timing.RefuseWritesLag]. The call is cheap.
 	Stalled() bool
 	// Grace returns for how much longer the front must fail no write, because the other cluster has only just become reachable again.
 	Grace() time.Duration

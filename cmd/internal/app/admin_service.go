@@ -37,7 +37,7 @@ func newControl(c *config.Config, h *half) *control.Service {
 		GroupHooks: control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
 	}
 	o.Mirrors = declared(c)
-	if c.Paired() {
+	if c.TwoWay() {
 		o.Left = h.left
 		o.LeftAt = h.leftAt
 		o.LeftWith = h.leftWith
@@ -49,7 +49,7 @@ func declared(c *config.Config) (out []control.Mirror) {
 	for _, m := range c.MirrorsAndWaves() {
 		out = append(out, control.Mirror{
 			Name:        m.Name,
-			Whole:       m.Whole(),
+			Whole:       m.MirrorName(),
 			Source:      strings.Join(m.Source.Bootstrap, ","),
 			Fingerprint: m.Fingerprint(),
 		})

@@ -61,8 +61,8 @@ type app struct {
 	switched []*proxy.Front
 	admin    *admin.Server // nil: no address
 	tls      []tlsconf.Reloader
-	own      tlsconf.Own  // filled only if a listener has a client_identity
-	users    *users.Files // nil unless logins are swapped
+	own      tlsconf.OwnNames // filled only if a listener has a client_identity
+	users    *users.Files     // nil unless logins are swapped
 	prover   *usercheck.Checker
 	closes   []func()
 	needs    needs.Table
@@ -119,10 +119,10 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for i, cluster := range c.Ledgers() {
-		h := &half{app: a, name: c.Names()[cluster], index: i, log: a.log, reg: prometheus.NewRegistry()}
-		if c.Named() {
-			h.log = halfLog(a.log, c.Names()[1-cluster], h.name)
+	for i, cluster := range c.LedgerClusters() {
+		h := &half{app: a, name: c.ClusterNames()[cluster], index: i, log: a.log, reg: prometheus.NewRegistry()}
+		if c.HasClusterNames() {
+			h.log = halfLog(a.log, c.ClusterNames()[1-cluster], h.name)
 		}
 		a.halves = append(a.halves, h)
 		if err == nil {

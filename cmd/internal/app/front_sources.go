@@ -24,7 +24,7 @@ type frontSource struct {
 	files  atomic.Pointer[[]*tlsconf.Client]
 }
 
-func (f *frontSource) What() string { return "source of mirror " + f.mirror + ", for its front" }
+func (f *frontSource) Description() string { return "source of mirror " + f.mirror + ", for its front" }
 
 func (f *frontSource) Reload() (changed bool, err error) {
 	for _, c := range *f.files.Load() {
@@ -35,9 +35,9 @@ func (f *frontSource) Reload() (changed bool, err error) {
 	return changed, err
 }
 
-func (f *frontSource) Broken() (err error) {
+func (f *frontSource) LoadError() (err error) {
 	for _, c := range *f.files.Load() {
-		err = cmp.Or(err, c.Broken())
+		err = cmp.Or(err, c.LoadError())
 	}
 	return err
 }
@@ -67,7 +67,7 @@ func (a *app) reloadFronts(c *config.Config) error {
 		if !ok {
 			continue
 		}
-		m := c.FrontOf(&config.Listener{Cutover: f.mirror})
+		m := c.FrontOf(&config.Listener{FrontMirror: f.mirror})
 		if m == nil || reflect.DeepEqual(m.Source, f.config) {
 			continue
 		}
@@ -90,7 +90,7 @@ func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.So
 	if own.TLS != nil {
 		files = append(files, own.TLS)
 		for _, l := range c.Listeners {
-			if l.Cutover != m.Name {
+			if l.FrontMirror != m.Name {
 				continue
 			}
 			theirs, err := m.Source.TLS.ForClients("source, for clients of "+l.Address, l.BrokerCertificate, own.TLS)

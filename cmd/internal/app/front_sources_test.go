@@ -17,7 +17,7 @@ func TestFrontNeverLendsLockstepsCertificateW14(t *testing.T) {
 	dir, ca := t.TempDir(), tlstest.NewCA(t)
 	c := config.Default()
 	c.Mirrors = []config.Mirror{{Name: "dc1", Source: config.Source{Bootstrap: []string{"127.0.0.1:1"}, TLS: config.TLS{Enabled: true}}}}
-	c.Listeners = []config.Listener{{Address: "bare:1", Cutover: "dc1"}, {Address: "apps:1", Cutover: "dc1"}}
+	c.Listeners = []config.Listener{{Address: "bare:1", FrontMirror: "dc1"}, {Address: "apps:1", FrontMirror: "dc1"}}
 	own, theirs := &c.Mirrors[0].Source.TLS, &c.Listeners[1].BrokerCertificate
 	own.CertFile, own.KeyFile = ca.Files(t, dir, "own", "lockstep")
 	a := &app{process: &process{net: network.OS{}}, log: slog.New(slog.DiscardHandler)}

@@ -55,7 +55,7 @@ type half struct {
 }
 
 // config returns the half's part of a configuration.
-func (h *half) config(c *config.Config) *config.Config { return c.Into(h.index) }
+func (h *half) config(c *config.Config) *config.Config { return c.MirroringInto(h.index) }
 
 // connect makes the clients of the half's cluster.
 func (h *half) connect(c *config.Config) (err error) {

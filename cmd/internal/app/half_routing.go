@@ -40,7 +40,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 				admin.Refuse(w, err)
 				return
 			}
-			if c.Named() {
+			if c.HasClusterNames() {
 				admin.SayWay(w, h.waves.Direction())
 			}
 			each[h.index][pattern](w, r)
@@ -48,7 +48,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 	}
 	routes["POST "+keeper.PathLift] = admin.Action(a.lift)
 	maps.Copy(routes, a.attempts.Routes())
-	if c.Paired() {
+	if c.TwoWay() {
 		routes["POST /v1/instances/forget"] = admin.Action(a.forget)
 		routes["GET "+switchover.PathClusters] = admin.Query(func(context.Context, url.Values) (switchover.Sites, error) {
 			return a.fronts.Sites(), nil
@@ -85,11 +85,11 @@ func (a *app) asked(c *config.Config, r *http.Request) (*half, error) {
 	if name == "" {
 		return a.idle(cmp.Or(admin.WaveOf(r), a.waveOf(admin.TopicOf(r)))), nil
 	}
-	i, err := c.ClusterNamed(name)
+	i, err := c.ClusterIndex(name)
 	if err != nil {
 		return nil, &control.Error{Kind: control.BadRequest, Cause: err.Error(), Remedy: "or leave out --cluster"}
 	}
-	return a.halves[slices.Index(c.Ledgers(), i)], nil
+	return a.halves[slices.Index(c.LedgerClusters(), i)], nil
 }
 
 // forget removes an instance from both ledgers. It fails unless it is in neither afterwards.
@@ -172,7 +172,7 @@ func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Sec
 	if len(h.halves) == 2 {
 		dialer := h.proxy.Dialer
 		if h == h.destination() {
-			dialer = h.proxy.Front(m.Whole()).SourceDialer
+			dialer = h.proxy.Front(m.MirrorName()).SourceDialer
 		}
 		on = inward{on, dialer(h.other().sec.TLSFor())}
 		s.TLS = config.TLS{}

@@ -42,7 +42,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Paired() {
+	if c.TwoWay() {
 		s := sources[c.Mirrors[0].Name]
 		s.View = a.halves[0].view
 		s.Writer = a.halves[0].urgent
@@ -64,7 +64,7 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 		Users:                 a.users,
 		Logger:                a.log,
 		Registerer:            a.reg,
-		Names:                 c.Names(),
+		Names:                 c.ClusterNames(),
 	})
 }
 
@@ -79,12 +79,12 @@ func (a *app) noteOwnNames(c *config.Config) error {
 func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.Security) (proxy.Listener, error) {
 	out := proxy.Listener{
 		Address: l.Address, AdvertisedHost: l.AdvertisedHost, FirstPort: l.BrokerPorts.First, LastPort: l.BrokerPorts.Last,
-		AdvertisedFirstPort: l.AdvertisedPorts.First, Cutover: l.Cutover, CloseAtSwitch: l.CloseAtSwitch,
+		AdvertisedFirstPort: l.AdvertisedPorts.First, Cutover: l.FrontMirror, CloseAtSwitch: l.CloseAtSwitch,
 		ProxyProtocol: map[config.ProxyProtocol]proxy.ProxyProtocol{
 			config.ProxyAllowed: proxy.ProxyAllowed, config.ProxyRequired: proxy.ProxyRequired,
 		}[l.ProxyProtocol],
 	}
-	for side, x := range c.Sides() {
+	for side, x := range c.LoginClusters() {
 		out.At[side] = proxy.BrokerListener{Port: l.At[x.Name].Port, Plaintext: l.At[x.Name].Plaintext, Swap: l.Swaps(x)}
 	}
 	if l.SNI != (config.SNI{}) {

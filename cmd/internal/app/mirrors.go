@@ -214,15 +214,15 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		Unclean: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond, Unsaved: &h.process.unsaved[h.index],
 		Guest: h.guest(c), InstanceID: c.Instance.ID, SessionTimeout: c.Instance.SessionTimeout.Std(), Logger: h.log, Registerer: set.reg,
 	}
-	o.Urgent = c.Paired() && len(c.Mirrors[0].ZeroLoss.Covered()) > 0
+	o.Urgent = c.TwoWay() && len(c.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0
 	ways := map[string]mirror.Access{} // a wave has that of its mirror
 	for _, m := range c.MirrorsAndWaves() {
 		mo, err := mirrorOptions(c, &m)
-		if _, known := ways[m.Whole()]; !known {
+		if _, known := ways[m.MirrorName()]; !known {
 			on, client, sec, failed := h.source(&m)
 			err = cmp.Or(failed, err)
 			if err == nil {
-				ways[m.Whole()] = mirror.Access{Client: client, Dialer: dialer(on, sec)}
+				ways[m.MirrorName()] = mirror.Access{Client: client, Dialer: dialer(on, sec)}
 			}
 			if sec.TLS != nil {
 				set.tls = append(set.tls, sec.TLS)
@@ -231,9 +231,9 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
-		mo.Source = ways[m.Whole()]
+		mo.Source = ways[m.MirrorName()]
 		mo.Waves = mo.Waves.With(&h.adopted)
-		if c.Paired() {
+		if c.TwoWay() {
 			mo.SourceLedger = h.other().view
 			mo.ACLs.Renaming = h.renaming(c)
 		}
@@ -258,7 +258,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 		Name:              m.Name,
 		UncleanElections:  m.UncleanLeaderElection,
 		DeleteAfter:       m.Topics.DeleteAfter.Std(),
-		WatchAfterStop:    m.WatchAfterStop.Std(),
+		WatchAfterStop:    m.WatchAfterFailover.Std(),
 		ReplicationFactor: m.ReplicationFactor,
 		MinCompactionLag:  m.MinCompactionLag.Std(),
 		Refresh:           m.MetadataRefresh.Std(),
@@ -273,7 +273,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 			BumpStep:               m.BumpStep,
 			KeepBatches:            !m.MergeSmallBatches,
 			SpoolMaxBytes:          int64(m.SpoolMaxBytes),
-			Fronted:                slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == m.Whole() }),
+			Fronted:                slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == m.MirrorName() }),
 		},
 	}
 	if m.Acks == config.AcksLeader {
@@ -292,7 +292,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 		o.SameOffsets = &mirror.SameOffsets{Room: int64(m.SameOffsets.Room), Anew: c.CopyIsUnused(m)}
 		o.SameOffsets.RoomFor, errs[5] = mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
 	}
-	if m.Topics.BeginAt.Late() {
+	if m.Topics.BeginAt.SkipsRecords() {
 		o.Begin = &mirror.BeginOptions{At: m.Topics.BeginAt.Time()}
 		o.Begin.Topics, errs[6] = mirror.NewTopicFilter(m.Topics.BeginFor, nil)
 	}

@@ -114,7 +114,7 @@ func (a *app) take(running, next *config.Config) *config.Config {
 		case !config.Reloadable(k):
 			refused = append(refused, k)
 			continue
-		case config.OfMirrors(k):
+		case config.RestartsMirrors(k):
 			ofMirrors = true
 		}
 		taken = append(taken, k)
@@ -122,7 +122,7 @@ func (a *app) take(running, next *config.Config) *config.Config {
 	if len(refused) > 0 {
 		a.log.Error("these settings can't be changed while running: restart for them", "keys", refused)
 	}
-	now := running.Take(next)
+	now := running.WithReloadable(next)
 	a.refused.Store(nil)
 	if ofMirrors {
 		if err := a.replaceMirrors(now); err != nil {
@@ -184,7 +184,7 @@ func fingerprints(c *config.Config) map[string]map[string]string {
 	for _, m := range c.MirrorsAndWaves() {
 		out[m.Name] = m.Fingerprint()
 	}
-	if c.Paired() {
+	if c.TwoWay() {
 		return ledger.WithSite(out, c.Instance.Site)
 	}
 	return out

@@ -100,7 +100,7 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 func (p *process) reread(c *config.Config) *config.Config {
 	if p.reload != nil {
 		if next, err := config.Load(p.reload.Path); err == nil {
-			c = c.Take(next)
+			c = c.WithReloadable(next)
 			p.switches.set(c)
 		}
 	}

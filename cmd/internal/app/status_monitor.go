@@ -20,7 +20,7 @@ import (
 // newProver makes what tries the users file and the listeners' ports. It reads both ledgers, because either cluster may be lost.
 func (a *app) newProver(c *config.Config) (err error) {
 	o := usercheck.Options{Config: c, Users: a.users, Dial: a.process.net.DialContext, Seen: func(now time.Time) []needs.Observations {
-		if !c.Paired() || a.users == nil {
+		if !c.TwoWay() || a.users == nil {
 			return nil
 		}
 		seen := []needs.Observations{a.needs.Seen(now)}
@@ -77,7 +77,7 @@ func (h *half) newMonitor(c *config.Config) {
 		Unknowns:       h.clients.Unknowns,
 		FirstSite:      h.cluster() == sites.First,
 		Direction:      func() sites.Direction { return h.waves.Direction() },
-		Swapped:        slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.Sides()[h.cluster().Side()]) }),
+		Swapped:        slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.LoginClusters()[h.cluster().Side()]) }),
 	})
 	h.reg.MustRegister(m.Collector())
 	h.monitor = m

@@ -68,7 +68,7 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 // brokenTLS names TLS files that the instance could not take. It knows more than judgeFile, such as that no client gets in.
 func (s *selfCheck) brokenTLS() *verdict.Trouble {
 	for _, files := range slices.Concat(s.h.tls, s.h.mirrors.tlsFiles()) {
-		err := files.Broken()
+		err := files.LoadError()
 		if err != nil {
 			return &verdict.Trouble{
 				Kind: verdict.KindConfig, Blocks: true, Title: "with a broken configuration", Cause: err.Error(),

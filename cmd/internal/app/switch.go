@@ -26,7 +26,7 @@ import (
 
 // newSwitch makes all that moves clients between the clusters.
 func (a *app) newSwitch(c *config.Config) {
-	pair := &switchover.ClusterPair{ID: a.id, Site: c.Instance.Site, Names: c.Names()}
+	pair := &switchover.ClusterPair{ID: a.id, Site: c.Instance.Site, Names: c.ClusterNames()}
 	for _, h := range a.halves {
 		pair.Halves[h.cluster()] = &switchover.ClusterPart{
 			ClusterPair: pair,
@@ -54,7 +54,7 @@ func (a *app) newSwitch(c *config.Config) {
 			fronts[m.Name] = switchedFront{f}
 			a.switched = append(a.switched, f)
 		}
-		if c.Named() {
+		if c.HasClusterNames() {
 			pair.Whole = m.Name
 		}
 	}
@@ -78,7 +78,7 @@ func (a *app) newSwitch(c *config.Config) {
 		h.waves = halves[h.cluster()]
 		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
 		h.waves.SetMirrors(h.mirrors.now.switchable)
-		if c.Paired() {
+		if c.TwoWay() {
 			h.monitor.JoinSites(monitor.TwoSites{
 				Other:     h.other().monitor,
 				Sites:     a.fronts.Sites,

@@ -23,7 +23,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 				MaxGroups: gates.GroupsCompared, Renaming: h.renaming(running),
 			},
 			Unfenced: h.view.ClientLocation(c.Mirror).Unfenced,
-			Seats:    seatnote.Reader{View: h.view}, TwoSites: running.Paired(), Clients: h.clients,
+			Seats:    seatnote.Reader{View: h.view}, TwoSites: running.TwoWay(), Clients: h.clients,
 			Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
 		})
 		if m.SameOffsets.Enabled {

@@ -15,7 +15,7 @@ import (
 // newKeeper makes what protects the clients of the other half's cluster, whose records this half copies. Only an
 // installation at two sites has one.
 func (h *half) newKeeper(c *config.Config) {
-	if !c.Paired() {
+	if !c.TwoWay() {
 		return
 	}
 	from := h.other()
@@ -50,8 +50,8 @@ func (h *half) setTerms(c *config.Config) {
 	}
 	m := &c.Mirrors[0]
 	terms := zeroloss.Settings{
-		Topics: m.ZeroLoss.Covered(), Include: m.Topics.Include, Exclude: m.Topics.Exclude,
-		GoOn: m.ZeroLoss.WithoutStandby == config.GoOn, Transactions: m.ZeroLoss.Transactions,
+		Topics: m.ZeroLoss.ProtectedTopics(), Include: m.Topics.Include, Exclude: m.Topics.Exclude,
+		GoOn: m.ZeroLoss.WithoutStandby == config.WithoutStandbyGoOn, Transactions: m.ZeroLoss.Transactions,
 	}
 	h.keeper.SetSettings(terms, m.Fingerprint())
 }

@@ -118,7 +118,7 @@ func (t *target) adminKeys(cmd *cobra.Command) (config.Admin, error) {
 	if err == nil {
 		return c.Admin, nil
 	}
-	a, ok := config.AdminOf(t.config)
+	a, ok := config.ReadAdmin(t.config)
 	if !ok {
 		return a, err
 	}

@@ -88,15 +88,15 @@ func clusterFlags(cmd *cobra.Command) {
 func half(ctx context.Context, c *config.Config, r role) (*config.Config, error) {
 	s := sittingOf(ctx)
 	i := int(sites.Second)
-	names := c.Names()
+	names := c.ClusterNames()
 	var err error
 	switch {
 	case s.cluster != "":
-		i, err = c.ClusterNamed(s.cluster)
+		i, err = c.ClusterIndex(s.cluster)
 		if err != nil {
 			return nil, &usageError{fmt.Errorf("--cluster: %w", err)}
 		}
-	case !c.Paired(): // there is only one ledger
+	case !c.TwoWay(): // there is only one ledger
 	case r == named:
 		return nil, &usageError{fmt.Errorf("each cluster has a ledger: add --cluster %s or --cluster %s", names[0], names[1])}
 	default:
@@ -111,11 +111,11 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		s.other = views[1-i]
 	}
 	s.way = sites.Direction{From: names[1-i], To: names[i]}
-	s.twoLedgers = c.Paired()
-	if c.Named() && len(c.Mirrors[0].Waves) > 0 {
+	s.twoLedgers = c.TwoWay()
+	if c.HasClusterNames() && len(c.Mirrors[0].Waves) > 0 {
 		s.way.Whole = c.Mirrors[0].Name
 	}
-	return c.Into(i), nil
+	return c.MirroringInto(i), nil
 }
 
 // secondLedgerWait is how long a verb waits for the other ledger, once it has read one.
@@ -130,7 +130,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 	var wg sync.WaitGroup
 	for i := range views {
 		wg.Go(func() {
-			opts, _, err := brokerlogin.Destination(network.Of(ctx), c.Into(i).Destination)
+			opts, _, err := brokerlogin.Destination(network.Of(ctx), c.MirroringInto(i).Destination)
 			var v *ledger.View
 			if err == nil {
 				v, err = ledger.ReadOnce(transit.Observe(ctx, reading.Moved), ledger.ViewOptions{
@@ -169,7 +169,7 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 
 // sourceOptions returns the options of a client of a mirror's source, which sees the offsets that clients see there.
 func sourceOptions(ctx context.Context, c *config.Config, m *config.Mirror) ([]kgo.Opt, error) {
-	if c.Paired() {
+	if c.TwoWay() {
 		return look(ctx, config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL})
 	}
 	opts, _, err := brokerlogin.Source(network.Of(ctx), m.Source)

@@ -118,7 +118,7 @@ func (d *detachFlags) session(
 }
 
 func swapsAtDestination(c *config.Config) bool {
-	for _, x := range c.Sides() {
+	for _, x := range c.LoginClusters() {
 		if slices.Equal(x.Bootstrap, c.Destination.Bootstrap) {
 			return slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(x) })
 		}

@@ -46,7 +46,7 @@ func TestDetachSaysThatSwappedLoginsEnd(t *testing.T) {
 		return c
 	}
 	pair := parse("  - {name: b, bootstrap: ['b:1']}\nmirrors: [{name: dc1, topics: {include: [t]}}]\n")
-	for c, swaps := range map[*config.Config]bool{parse(""): true, pair.Into(0): true, pair.Into(1): false} {
+	for c, swaps := range map[*config.Config]bool{parse(""): true, pair.MirroringInto(0): true, pair.MirroringInto(1): false} {
 		for _, d := range []detachFlags{{}, {check: true}, {asJSON: true}, {undo: true}} {
 			var out strings.Builder
 			cmd := detachCommand()

@@ -82,7 +82,7 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	if err := d.configure(cmd.Context(), conf); err != nil {
 		return err
 	}
-	if len(conf.Mirrors[0].ZeroLoss.Covered()) > 0 { // only with a single mirror
+	if len(conf.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0 { // only with a single mirror
 		o.Journal = journal.New(journal.Options{Client: dest, Logger: slog.New(slog.DiscardHandler), Changed: func() {}, ReadOnly: true})
 	}
 	api, err := d.to.client(cmd)

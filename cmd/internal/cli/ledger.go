@@ -47,10 +47,10 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 				return err
 			}
 			s := sittingOf(cmd.Context())
-			if !c.Paired() || s.cluster != "" || output == "" {
+			if !c.TwoWay() || s.cluster != "" || output == "" {
 				return t.exportLedger(cmd, output)
 			}
-			for _, name := range c.Names() { // one that is lost must not keep the other from being saved
+			for _, name := range c.ClusterNames() { // one that is lost must not keep the other from being saved
 				s.cluster = name
 				path := strings.TrimSuffix(output, filepath.Ext(output)) + "." + name + filepath.Ext(output)
 				if failed := t.exportLedger(cmd, path); failed != nil {

@@ -64,10 +64,10 @@ func clustersOfMove(cmd *cobra.Command, path string) ([]string, error) {
 		return nil, err
 	}
 	given := sittingOf(cmd.Context()).cluster
-	if given != "" || !c.Paired() {
+	if given != "" || !c.TwoWay() {
 		return []string{given}, nil
 	}
-	names := c.Names()
+	names := c.ClusterNames()
 	return names[:], nil
 }
 

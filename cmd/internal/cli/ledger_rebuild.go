@@ -149,21 +149,21 @@ func sides(c *config.Config, view *ledger.View, result *rescue.RebuildResult, to
 	mirrored := !slices.ContainsFunc(result.Outcomes, func(o rescue.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {
 		switch {
-		case l.Cutover == "":
+		case l.FrontMirror == "":
 			// Cutover names the mirror of a front. Any other listener always leads to the destination.
-		case c.Paired():
+		case c.TwoWay():
 			// Both clusters have a ledger, and the other one still knows where the clients are.
-		case view.ClientLocation(l.Cutover).Known:
+		case view.ClientLocation(l.FrontMirror).Known:
 			// This ledger still knows where the clients are, and a guess must not replace that.
 		case len(result.Outcomes) == 0:
 			// The rebuild has found no partition to bring back.
 		case told == "" && !mirrored:
 			return nil, fmt.Errorf("only the ledger knew which cluster the front of mirror %q showed: "+
-				"say it with --clients-on source or --clients-on destination", l.Cutover)
+				"say it with --clients-on source or --clients-on destination", l.FrontMirror)
 		case told == epoch.SideDestination.String():
-			out[l.Cutover] = epoch.SideDestination
+			out[l.FrontMirror] = epoch.SideDestination
 		default:
-			out[l.Cutover] = epoch.SideSource
+			out[l.FrontMirror] = epoch.SideSource
 		}
 	}
 	return out, nil

@@ -161,7 +161,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	d.im.Selected = d.selected
 	d.im.Chosen = d.chosen
 	d.im.Wait = retryWait(cmd)
-	if conf.Paired() {
+	if conf.TwoWay() {
 		d.im.PairedMirror = conf.Mirrors[0].Name
 	}
 	d.im.Source = func(ctx context.Context, mirror string) (s *diverged.Source, err error) {

@@ -172,11 +172,11 @@ func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSO
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
-		ctx, cancel := context.WithTimeout(cmd.Context(), timing.ReportLife)
+		ctx, cancel := context.WithTimeout(cmd.Context(), timing.ReportTTL)
 		o, err := getOverview(ctx, c)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("the instance has not answered within %v", timing.ReportLife)
+			err = fmt.Errorf("the instance has not answered within %v", timing.ReportTTL)
 		}
 		if err != nil {
 			o = notKnown(err.Error())

@@ -108,8 +108,8 @@ func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 
 // bothSides returns the clients of a mirror's source and of its destination's proxy.
 func bothSides(ctx context.Context, c *config.Config, mirror string, w verify.Where) (verify.Options, error) {
-	shown := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
-	if shown && !c.Paired() {
+	shown := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
+	if shown && !c.TwoWay() {
 		return verify.FromConfig(network.Of(ctx), c, mirror, w)
 	}
 	// Every listener is a front, and shows the cluster with the clients.

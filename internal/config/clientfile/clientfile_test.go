@@ -86,16 +86,16 @@ func TestJavaClient(t *testing.T) {
 		Bootstrap: []string{"a:9093", "b:9093"},
 		TLS:       config.TLS{Enabled: true, CAFile: "/etc/kafka/trust.jks", PasswordFile: "/s/store-passwords", SkipHostNameCheck: true},
 		SASL:      config.SASL{Mechanism: "SCRAM-SHA-512", Username: "mirror", PasswordFile: "/s/password"},
-	}, c.With("/s/"))
+	}, c.LoginWithSecretsAt("/s/"))
 	require.Equal(t, map[string][]byte{"password": []byte("c4nary\"\\\n"), "store-passwords": []byte("c4nary-store\n")}, c.Secrets)
-	require.Regexp(t, `^As in the file, the names .*\nThese settings are not carried over: acks$`, strings.Join(c.Notes, "\n"))
+	require.Regexp(t, `^As in the file, the names .*\nThese settings are not carried over: acks$`, strings.Join(c.Warnings, "\n"))
 }
 
 func TestUTF8InAJavaFileIsNamed(t *testing.T) {
 	for password, doubtful := range map[string]bool{"ä": true, "\xe4": false, `\u00e4`: false} {
 		c, err := Read([]string{write(t, "file", strings.Replace(scram, "c4nary-store", password, 1))})
 		require.NoError(t, err)
-		require.Equal(t, doubtful, strings.Contains(c.Doubt, "line 8: ssl.truststore.password"), c.Doubt)
+		require.Equal(t, doubtful, strings.Contains(c.EncodingWarning, "line 8: ssl.truststore.password"), c.EncodingWarning)
 	}
 }
 
@@ -121,7 +121,7 @@ func TestAPasswordThatLooksLikeAVariableIsNamed(t *testing.T) {
 		c, err := Read([]string{write(t, "file", start+login)})
 		require.NoError(t, err)
 		require.Equal(t, "${PW}\n", string(c.Secrets["password"]))
-		require.Contains(t, strings.Join(c.Notes, "\n"), "write ${env:NAME}")
+		require.Contains(t, strings.Join(c.Warnings, "\n"), "write ${env:NAME}")
 	}
 }
 
@@ -199,7 +199,7 @@ KafkaClient {
 			c, err := Read(paths)
 			require.NoError(t, err)
 			require.Equal(t, config.Source{Bootstrap: []string{"a:1"}, TLS: config.TLS{Enabled: true}, SASL: x.want}, c.Login)
-			require.Empty(t, c.Notes)
+			require.Empty(t, c.Warnings)
 			for _, secret := range c.Secrets {
 				require.Equal(t, "c4nary\n", string(secret))
 			}
@@ -221,7 +221,7 @@ func TestPEMInAProperty(t *testing.T) {
 	for name, content := range c.Secrets {
 		require.NoError(t, os.WriteFile(dir+name, content, 0o600))
 	}
-	loaded, err := c.With(dir).TLS.Client("")
+	loaded, err := c.LoginWithSecretsAt(dir).TLS.Client("")
 	require.NoError(t, err)
 	require.Equal(t, "CN=mirror", loaded.Subject())
 	_, rest := pem.Decode(c.Secrets["ca.pem"])
@@ -260,7 +260,7 @@ func TestRefusalsNameThePlaceAndNoSecret(t *testing.T) {
 
 	c, err := Read([]string{write(t, "file", scram+"c4nary.of.a.password\nc4naryAAAA==\n")})
 	require.NoError(t, err)
-	require.Regexp(t, `acks, \S+, line 11, \S+, line 12$`, c.Notes[1])
+	require.Regexp(t, `acks, \S+, line 11, \S+, line 12$`, c.Warnings[1])
 }
 
 const mirrorMaker = `clusters = east, west, third
@@ -301,7 +301,7 @@ func TestMirrorMaker(t *testing.T) {
 	require.Equal(t, want, f.Mirror)
 	require.True(t, f.NoACLs)
 	require.Regexp(t, `^"\(\?!tmp\).\*" of east->west.topics is not carried over.*\n.*prefix "east."\ntopics.exclude also.*\n.*not carried over: tasks.max$`,
-		strings.Join(f.Notes, "\n"))
+		strings.Join(f.Warnings, "\n"))
 
 	both := write(t, "mm2.properties", mirrorMaker+"west->east.enabled=true")
 	_, err = ReadMirrorMaker(both, "", "")
@@ -311,7 +311,7 @@ func TestMirrorMaker(t *testing.T) {
 	f, err = ReadMirrorMaker(both, "west", "")
 	require.NoError(t, err)
 	require.Equal(t, []string{"never"}, f.Mirror.Topics.Include)
-	require.Contains(t, f.Notes[0], "Only the flow west->east is carried over, not east->west")
+	require.Contains(t, f.Warnings[0], "Only the flow west->east is carried over, not east->west")
 }
 
 const connector = `{"name": "mm", "config": {"connector.class": "MirrorSourceConnector", "source.cluster.alias": "old", "replication.factor": 3,
@@ -327,7 +327,7 @@ func TestConnector(t *testing.T) {
 		f.Mirror.Name, f.Mirror.ReplicationFactor, f.Mirror.Topics.Include, f.Mirror.Groups.Enabled,
 	})
 	require.Regexp(t, `^No group is selected.*\n.*has filled.*\ntopics.exclude also.*\nUnlike MirrorMaker.*".replica"$`,
-		strings.Join(f.Notes, "\n"))
+		strings.Join(f.Warnings, "\n"))
 }
 
 // No file makes a parser panic, and no login's password ends up anywhere but among the secrets.
@@ -343,8 +343,8 @@ func FuzzFiles(f *testing.F) {
 		}
 		props, _ := parse([]byte(text))
 		s := index("file", props)
-		_, _ = flowOf(s, "file", "", "")
-		if c, err := translate(newReader(s, s)); err == nil {
+		_, _ = translateFlow(s, "file", "", "")
+		if c, err := translate(newSettingsReader(s, s)); err == nil {
 			require.NotEmpty(t, c.Login.Bootstrap)
 			require.Contains(t, []string{"", "password"}, c.Login.SASL.PasswordFile)
 		}

@@ -16,20 +16,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// Cluster is the way to a cluster, in Lockstep's terms.
+// Cluster is the result of translating a Kafka client's configuration files: Lockstep's settings for connecting to one cluster, the secrets
+// that were found in the files, and warnings for the user.
 type Cluster struct {
-	// Login names the user's own files by absolute paths, and Secrets by their names. [Cluster.With] completes it.
+	// Login has the addresses and the TLS and SASL settings. It refers to the user's existing files by absolute paths, and to the entries
+	// of Secrets by their names. [Cluster.LoginWithSecretsAt] turns those names into paths.
 	Login config.Source
-	// Secrets holds what stood in the user's files themselves, and needs files of its own now.
+	// Secrets holds, by name, the secrets that were written directly in the user's files. The caller must store each secret in a file of
+	// its own.
 	Secrets map[string][]byte
-	// Notes name what is not carried over.
-	Notes []string
-	// Doubt names a value that may not be read as it was meant, or is empty.
-	Doubt string
+	// Warnings describe the settings that are not translated, or that behave differently in Lockstep.
+	Warnings []string
+	// EncodingWarning is set if a value may have been read in the wrong character encoding.
+	EncodingWarning string
 }
 
-// With returns the login for secrets that are stored at prefix, followed by their names.
-func (c *Cluster) With(prefix string) config.Source {
+// LoginWithSecretsAt returns Login with the paths of the secrets' files filled in. Each path is prefix, followed by the secret's name.
+func (c *Cluster) LoginWithSecretsAt(prefix string) config.Source {
 	s := c.Login
 	for _, path := range []*string{
 		&s.TLS.CAFile, &s.TLS.CertFile, &s.TLS.KeyFile, &s.TLS.PasswordFile, &s.SASL.PasswordFile, &s.SASL.OAuth.ClientSecretFile,
@@ -42,8 +45,8 @@ func (c *Cluster) With(prefix string) config.Source {
 	return s
 }
 
-// keep stores a secret and returns its name, or "" if there is none.
-func (c *Cluster) keep(name, content string) string {
+// addSecret adds a secret to Secrets, and returns its name. If content is empty, addSecret adds nothing and returns "".
+func (c *Cluster) addSecret(name, content string) string {
 	if content == "" {
 		return ""
 	}
@@ -51,12 +54,12 @@ func (c *Cluster) keep(name, content string) string {
 	return name
 }
 
-func (c *Cluster) note(format string, args ...any) {
-	c.Notes = append(c.Notes, fmt.Sprintf(format, args...))
+func (c *Cluster) warn(format string, args ...any) {
+	c.Warnings = append(c.Warnings, fmt.Sprintf(format, args...))
 }
 
-// Read translates arguments that together describe one cluster. Each is a file or a list of addresses, and an address
-// wins over those in a file.
+// Read translates arguments that together describe one cluster. Each argument is a file or a list of addresses. Addresses in the arguments
+// override the addresses in the files.
 func Read(arguments []string) (*Cluster, error) {
 	s := settings{}
 	var addresses, replaced []string
@@ -75,7 +78,7 @@ func Read(arguments []string) (*Cluster, error) {
 		if err != nil {
 			return nil, err
 		}
-		if ofMirrorMaker(more) {
+		if isMirrorMakerFile(more) {
 			return nil, fmt.Errorf("%s is a file of MirrorMaker 2: give it with --mm2", a)
 		}
 		for _, key := range slices.Sorted(maps.Keys(more)) {
@@ -85,20 +88,21 @@ func Read(arguments []string) (*Cluster, error) {
 	if len(addresses) > 0 {
 		set(&property{key: "address", value: strings.Join(addresses, ","), file: "the command line"}, "bootstrap.servers")
 	}
-	c, err := translate(newReader(s, s))
+	c, err := translate(newSettingsReader(s, s))
 	if errors.Is(err, errNoAddress) {
 		return nil, fmt.Errorf("%s: %w: give the flag once more, with a broker's host:port", strings.Join(arguments, ", "), err)
 	} else if err != nil {
 		return nil, err
 	}
 	if len(replaced) > 0 {
-		c.note("Another argument replaces %s", strings.Join(replaced, ", "))
+		c.warn("Another argument replaces %s", strings.Join(replaced, ", "))
 	}
-	c.Notes = append(c.Notes, s.unused()...)
+	c.Warnings = append(c.Warnings, s.untranslatedWarning()...)
 	return c, nil
 }
 
-// isFile also recognises the name of a file that is missing, so that nobody looks that up as a host.
+// isFile reports whether an argument is a path rather than a list of addresses. It also returns true for what looks like the path of a
+// missing file, so that the path is not looked up as a host name.
 func isFile(argument string) bool {
 	named := strings.Contains(argument, "/") || slices.Contains([]string{
 		".properties", ".props", ".conf", ".config", ".cfg", ".json", ".txt",
@@ -112,29 +116,29 @@ func isFile(argument string) bool {
 
 var errNoAddress = errors.New("bootstrap.servers is missing")
 
-func translate(r *reader) (*Cluster, error) {
+func translate(r *settingsReader) (*Cluster, error) {
 	c := &Cluster{Secrets: map[string][]byte{}}
 	servers := r.first("bootstrap.servers", "metadata.broker.list")
 	if servers == nil {
 		return nil, errNoAddress
 	}
-	scheme := c.addresses(r, servers)
+	scheme := c.readAddresses(r, servers)
 	protocol := strings.ToUpper(cmp.Or(r.get("security.protocol"), scheme, "PLAINTEXT"))
 	if scheme != "" && !strings.EqualFold(scheme, protocol) {
-		c.note("security.protocol is %s, and wins over the %s:// in front of an address", protocol, scheme)
+		c.warn("security.protocol is %s, and wins over the %s:// in front of an address", protocol, scheme)
 	}
 	if !slices.Contains(protocols, protocol) {
-		r.fail(r.find("security.protocol").bad("it is none of %s", strings.Join(protocols, ", ")))
+		r.fail(r.find("security.protocol").errorf("it is none of %s", strings.Join(protocols, ", ")))
 	}
 	if strings.HasSuffix(protocol, "SSL") {
-		c.tls(r)
+		c.translateTLS(r)
 	}
 	if strings.HasPrefix(protocol, "SASL") {
-		c.sasl(r, cmp.Or(r.find("security.protocol"), servers))
+		c.translateSASL(r, cmp.Or(r.find("security.protocol"), servers))
 	}
 	for _, key := range slices.Sorted(maps.Keys(r.settings)) {
-		if p := r.settings[key]; p.used && p.doubtful {
-			c.Doubt = p.bad(`its characters outside ASCII are read as ISO 8859-1, as Kafka's tools do. If they are meant as UTF-8, write each as \uXXXX`).Error()
+		if p := r.settings[key]; p.used && p.ambiguousEncoding {
+			c.EncodingWarning = p.errorf(`its characters outside ASCII are read as ISO 8859-1, as Kafka's tools do. If they are meant as UTF-8, write each as \uXXXX`).Error()
 		}
 	}
 	return c, r.err
@@ -145,8 +149,9 @@ var (
 	hostRE    = regexp.MustCompile(`^[\w.-]+$`)
 )
 
-// addresses reads a list of brokers, and returns the protocol in front of them if there is one.
-func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
+// readAddresses adds the brokers in the property p to Login.Bootstrap. It returns the protocol prefix of the addresses, such as SSL, if
+// they have one.
+func (c *Cluster) readAddresses(r *settingsReader, p *property) (protocol string) {
 	for a := range strings.FieldsFuncSeq(r.resolve(p, p.value), func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
 		if scheme, rest, ok := strings.Cut(a, "://"); ok && !strings.HasPrefix(strings.ToLower(scheme), "http") {
 			a = strings.TrimSuffix(rest, "/")
@@ -154,7 +159,7 @@ func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
 				protocol = scheme
 			}
 		}
-		if hostRE.MatchString(a) { // as in librdkafka
+		if hostRE.MatchString(a) { // The default port is 9092, as in librdkafka.
 			a += ":9092"
 		}
 		if !isHostAndPort(a) {
@@ -162,7 +167,7 @@ func (c *Cluster) addresses(r *reader, p *property) (protocol string) {
 			if strings.ContainsAny(a, `"'#`) {
 				hint = ": as in Kafka, quotation marks and a comment behind a value are part of it"
 			}
-			r.fail(p.bad("%.80q is not host:port%s", a, hint))
+			r.fail(p.errorf("%.80q is not host:port%s", a, hint))
 		}
 		c.Login.Bootstrap = append(c.Login.Bootstrap, a)
 	}

@@ -71,8 +71,8 @@ func TestNoSettingIsDroppedInSilence(t *testing.T) {
 			flow, err = ReadMirrorMaker(path, "", "")
 		}
 		require.NoError(t, err, text)
-		notes = strings.Join(slices.Concat(flow.Notes, flow.Source.Notes), "\n")
-		flow.Notes, flow.Source.Notes = nil, nil
+		notes = strings.Join(slices.Concat(flow.Warnings, flow.Source.Warnings), "\n")
+		flow.Warnings, flow.Source.Warnings = nil, nil
 		b, err := json.Marshal(flow)
 		require.NoError(t, err)
 		return string(b), notes
@@ -101,7 +101,7 @@ func TestLaterArgumentsSayWhatTheyReplace(t *testing.T) {
 	first := write(t, "first.properties", secureClient)
 	c, err := Read([]string{"b:1", first, write(t, "second.properties", "sasl.mechanism=SCRAM-SHA-256\nsecurity.protocol=SASL_SSL")})
 	require.NoError(t, err)
-	require.Equal(t, []string{fmt.Sprintf("Another argument replaces sasl.mechanism of %s, bootstrap.servers of %[1]s", first)}, c.Notes)
+	require.Equal(t, []string{fmt.Sprintf("Another argument replaces sasl.mechanism of %s, bootstrap.servers of %[1]s", first)}, c.Warnings)
 }
 
 func TestOnlyMirrorMakersHeartbeatsAreLeftOut(t *testing.T) {
@@ -152,7 +152,7 @@ func TestConnectorWithClusters(t *testing.T) {
 				f.Mirror.Name, f.Mirror.Topics.Include[0], f.Source.Login.SASL.Username,
 				f.Destination.Login.Bootstrap[0], f.Destination.Login.SASL.Mechanism,
 			})
-			require.Regexp(t, `^These settings are not carried over: (tuning\.\d+(, |$)){60}$`, f.Notes[len(f.Notes)-1])
+			require.Regexp(t, `^These settings are not carried over: (tuning\.\d+(, |$)){60}$`, f.Warnings[len(f.Warnings)-1])
 		}
 		_, err = ReadMirrorMaker(path, "new", "old")
 		require.ErrorContains(t, err, `a connector from "old" to "new"`)

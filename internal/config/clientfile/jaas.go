@@ -11,30 +11,34 @@ import (
 	"strings"
 )
 
-// clientSection is the section of a JAAS file that Kafka's clients read, and the key of the property that holds it.
+// clientSection is the name of the section of a JAAS file that Kafka's clients read. This package stores the section's text as a property
+// with the same name.
 const clientSection = "KafkaClient"
 
-// jaas is an entry of a JAAS configuration.
+// jaas is one entry of a JAAS configuration, from which Kafka's Java clients get their SASL credentials. It consists of the name of a login
+// module and the module's options.
 type jaas struct {
 	module  string
 	options map[string]string
 }
 
-// The tokens are those of java.io.StreamTokenizer, as Kafka's JaasConfig and Java's ConfigFile set it up. Any other
-// character is a token of its own. Java refuses a comment that begins with #, but its meaning is plain.
+// These expressions split JAAS text as java.io.StreamTokenizer does in Kafka's JaasConfig and Java's ConfigFile. A character that is not
+// part of a word, a string or a comment is a token of its own. Unlike in Java, a comment may also begin with #, because its meaning is
+// obvious.
 var (
 	jaasToken = regexp.MustCompile(`^(?:[\x00- ]+|(?://|#)[^\n\r]*|(?s:/\*.*?(?:\*/|$))|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|` +
 		jaasWord + `|.))`)
-	jaasValue    = regexp.MustCompile(`^(?:["'].|` + jaasWord + `)`)
-	jaasEscape   = regexp.MustCompile(`\\(?:[0-3][0-7]{0,2}|[4-7][0-7]?|.)`)
-	jaasProperty = regexp.MustCompile(`\$\{([^{}:]+)\}`) // with a colon, it is a config provider's variable
+	jaasValue  = regexp.MustCompile(`^(?:["'].|` + jaasWord + `)`)
+	jaasEscape = regexp.MustCompile(`\\(?:[0-3][0-7]{0,2}|[4-7][0-7]?|.)`)
+	// jaasProperty matches a reference to a Java system property. A reference with a colon would be a config provider's variable.
+	jaasProperty = regexp.MustCompile(`\$\{([^{}:]+)\}`)
 )
 
 const jaasWord = `[-\w$.*\x{a0}-\x{10ffff}]+`
 
 var errJAAS = errors.New(`it does not have the form MODULE required NAME="VALUE" …; with a semicolon at the end`)
 
-// jaasTokens drops space and comments. Strings keep their quotes.
+// jaasTokens splits JAAS text into tokens, without white space and comments. Strings keep their quotes.
 func jaasTokens(text string) (tokens []string) {
 	for text != "" {
 		m := jaasToken.FindStringSubmatch(text)
@@ -46,7 +50,8 @@ func jaasTokens(text string) (tokens []string) {
 	return tokens
 }
 
-// kafkaClientSection returns the clients' entries if text is a file for java.security.auth.login.config.
+// kafkaClientSection reports whether text is a JAAS file, as used for java.security.auth.login.config. If so, it returns the entries of the
+// file's section KafkaClient.
 func kafkaClientSection(text string) (entries string, isJAAS bool, err error) {
 	t := jaasTokens(text)
 	if len(t) < 2 || t[1] != "{" {
@@ -54,7 +59,7 @@ func kafkaClientSection(text string) (entries string, isJAAS bool, err error) {
 	}
 	var found []string
 	for i := 1; i < len(t); i++ {
-		if t[i] == "{" && jaasValue.MatchString(t[i-1]) && jaasText(t[i-1]) == clientSection {
+		if t[i] == "{" && jaasValue.MatchString(t[i-1]) && unquoteJAAS(t[i-1]) == clientSection {
 			end := slices.Index(append(t[i:len(t):len(t)], "}"), "}")
 			found = append(found, strings.Join(t[i+1:i+end], " "))
 			i += end
@@ -81,9 +86,9 @@ func jaasEntries(text string) (entries []jaas, _ error) {
 		if len(t) < 3 || !jaasValue.MatchString(t[0]) || !isControlFlag(t[1]) {
 			return nil, errJAAS
 		}
-		j := jaas{module: jaasText(t[0]), options: map[string]string{}}
+		j := jaas{module: unquoteJAAS(t[0]), options: map[string]string{}}
 		for t = t[2:]; beginsWithOption(t); t = t[3:] {
-			j.options[jaasText(t[0])] = jaasText(t[2])
+			j.options[unquoteJAAS(t[0])] = unquoteJAAS(t[2])
 		}
 		if t[0] != ";" {
 			return nil, errJAAS
@@ -98,7 +103,7 @@ func isControlFlag(token string) bool {
 	return slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(token))
 }
 
-// beginsWithOption reports whether the tokens begin with name=value, and go on after that.
+// beginsWithOption reports whether the tokens begin with name=value, followed by at least one more token.
 func beginsWithOption(t []string) bool {
 	if len(t) <= 3 {
 		// An option takes three tokens, and at least the entry's semicolon must follow it.
@@ -107,8 +112,9 @@ func beginsWithOption(t []string) bool {
 	return jaasValue.MatchString(t[0]) && t[1] == "=" && jaasValue.MatchString(t[2])
 }
 
-// parseSection reads a file's section, which may have an entry for each mechanism. Kafka logs in with all of them, and a
-// mechanism then takes the first credentials of its kind. An empty mechanism is GSSAPI.
+// parseSection parses a section of a JAAS file, and returns the entry for a SASL mechanism. The section may have one entry for each
+// mechanism. Kafka logs in with all entries, and a mechanism then uses the first credentials of the kind that it needs. An empty mechanism
+// means GSSAPI.
 func parseSection(text, mechanism string) (jaas, error) {
 	entries, err := jaasEntries(text)
 	if err != nil {
@@ -140,7 +146,8 @@ func parseSection(text, mechanism string) (jaas, error) {
 	return j, err
 }
 
-// systemProperty returns what a JVM would have if it ran in Lockstep's place, or "".
+// systemProperty returns the value that a Java system property would have in a JVM with Lockstep's user and working directory. It returns
+// "" for an unknown property.
 func systemProperty(name string) string {
 	me, err := user.Current()
 	if err != nil {
@@ -150,7 +157,7 @@ func systemProperty(name string) string {
 	return map[string]string{"/": "/", "file.separator": "/", "user.home": me.HomeDir, "user.name": me.Username, "user.dir": dir}[name]
 }
 
-func jaasText(token string) string {
+func unquoteJAAS(token string) string {
 	if token[0] != '"' && token[0] != '\'' {
 		return token
 	}

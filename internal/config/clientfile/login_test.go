@@ -54,7 +54,7 @@ func TestWhatALoginLeavesOutIsNamed(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Equal(t, "mirror", c.Login.SASL.Username)
-	require.Regexp(t, `not carried over: KafkaClient, acks, ssl.keystore.type$`, strings.Join(c.Notes, "\n"))
+	require.Regexp(t, `not carried over: KafkaClient, acks, ssl.keystore.type$`, strings.Join(c.Warnings, "\n"))
 }
 
 // A section in a comment changes nothing, whatever it holds.

@@ -11,27 +11,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// Flow is one direction between two clusters.
+// Flow is one replication flow of a MirrorMaker 2 configuration (such as A->B), translated into Lockstep's settings for the two clusters
+// and for a mirror between them.
 type Flow struct {
 	Source, Destination *Cluster
-	// Mirror has the flow's name and selection, but no source.
+	// Mirror has the mirror's name and its selection of topics, groups and configs. Mirror.Source is not set.
 	Mirror config.Mirror
 	// NoACLs says that the user has chosen not to copy ACLs.
 	NoACLs bool
 	// BothWays says that the file also enables the opposite flow.
 	BothWays bool
-	// Notes name what is not carried over, apart from the clusters' own notes.
-	Notes []string
+	// Warnings describe the settings that are not translated, or that behave differently in Lockstep. Source and Destination have further
+	// warnings.
+	Warnings []string
 }
 
-func ofMirrorMaker(s settings) bool { return s["clusters"] != nil || ofConnector(s) }
+func isMirrorMakerFile(s settings) bool { return s["clusters"] != nil || isConnectorFile(s) }
 
-// ofConnector also holds for a connector that has the key clusters, which Connect ignores.
-func ofConnector(s settings) bool {
+// isConnectorFile reports whether the settings belong to a MirrorMaker connector of Kafka Connect, rather than to a dedicated MirrorMaker.
+// A connector's settings may contain the key clusters too, which Connect ignores.
+func isConnectorFile(s settings) bool {
 	ownAddress := func(alias string) bool { return s[alias+".bootstrap.servers"] != nil }
 	switch {
 	case s["source.cluster.bootstrap.servers"] == nil:
-		// A connector names its source's brokers with this key.
+		// Every connector has this key, for the brokers of its source.
 		return false
 	case s["connector.class"] != nil:
 		// Only a connector has a class.
@@ -40,26 +43,26 @@ func ofConnector(s settings) bool {
 		// The file of a dedicated MirrorMaker would have to list its clusters.
 		return true
 	}
-	// The key clusters belongs to a dedicated MirrorMaker only if one of its aliases has an address of its own.
+	// The file is for a dedicated MirrorMaker only if some alias in the key clusters has a key ALIAS.bootstrap.servers.
 	return !slices.ContainsFunc(list(s["clusters"].value), ownAddress)
 }
 
-// ReadMirrorMaker translates one flow of the file of connect-mirror-maker.sh, or the settings of a MirrorSourceConnector.
-// The aliases source and target choose among several flows, and may be empty.
+// ReadMirrorMaker translates one replication flow from the properties file of connect-mirror-maker.sh, or from the settings of a
+// MirrorSourceConnector. The cluster aliases source and target choose among several flows, and may be empty.
 func ReadMirrorMaker(path, source, target string) (*Flow, error) {
 	s, err := load(path)
 	if err != nil {
 		return nil, err
 	}
-	return flowOf(s, path, source, target)
+	return translateFlow(s, path, source, target)
 }
 
-func flowOf(s settings, path, source, target string) (f *Flow, err error) {
+func translateFlow(s settings, path, source, target string) (f *Flow, err error) {
 	f = &Flow{Mirror: config.NewMirror()}
 	var from, to, own settings
 	switch {
-	case ofConnector(s):
-		source, target, err = f.connector(s, path, source, target)
+	case isConnectorFile(s):
+		source, target, err = f.connectorAliases(s, path, source, target)
 		if err != nil {
 			return nil, err
 		}
@@ -67,7 +70,7 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 		to = s.under("target.cluster.")
 		own = s
 	case s["clusters"] != nil:
-		source, target, err = f.choose(s, source, target)
+		source, target, err = f.chooseAliases(s, source, target)
 		if err != nil {
 			return nil, err
 		}
@@ -79,38 +82,40 @@ func flowOf(s settings, path, source, target string) (f *Flow, err error) {
 		return nil, fmt.Errorf("%s has neither clusters nor source.cluster.bootstrap.servers, so it is no file of MirrorMaker 2: "+
 			"give a client's file with --source or --destination", path)
 	}
-	f.Source, err = translate(newReader(from, s))
+	f.Source, err = translate(newSettingsReader(from, s))
 	if err != nil {
 		return nil, fmt.Errorf("cluster %s: %w", source, err)
 	}
-	f.Destination, err = translate(newReader(to, s))
+	f.Destination, err = translate(newSettingsReader(to, s))
 	if err != nil {
 		return nil, fmt.Errorf("cluster %s: %w", target, err)
 	}
-	r := newReader(own, s)
+	r := newSettingsReader(own, s)
 	aliases := []string{source, target}
 	if p := s.find("clusters"); p != nil {
 		aliases = append(aliases, list(p.value)...)
 	}
-	f.selection(r, source, target, aliases)
+	f.translateSelection(r, source, target, aliases)
 	if r.err != nil {
 		return nil, r.err
 	}
-	// A value for all clusters or flows that this one has replaced needs no mention.
+	// The file may set a key for all clusters or flows, and override that key for the chosen flow. The overridden key is marked as used, so
+	// that it causes no warning.
 	for key, p := range s {
 		p.used = p.used || slices.ContainsFunc([]settings{from, to, own}, func(v settings) bool { return v[key] != nil && v[key].used })
 	}
-	f.Notes = append(f.Notes, s.unused()...)
+	f.Warnings = append(f.Warnings, s.untranslatedWarning()...)
 	return f, nil
 }
 
-func (f *Flow) note(format string, args ...any) {
-	f.Notes = append(f.Notes, fmt.Sprintf(format, args...))
+func (f *Flow) warn(format string, args ...any) {
+	f.Warnings = append(f.Warnings, fmt.Sprintf(format, args...))
 }
 
-// connector returns the aliases of a connector's only flow, which must be those that the user has named.
-func (f *Flow) connector(s settings, path, source, target string) (_, _ string, _ error) {
-	r := newReader(s, s)
+// connectorAliases returns the aliases of a connector's source and target clusters. It fails if the user has given different aliases,
+// because a connector has only one flow.
+func (f *Flow) connectorAliases(s settings, path, source, target string) (_, _ string, _ error) {
+	r := newSettingsReader(s, s)
 	from := cmp.Or(r.get("source.cluster.alias"), "source")
 	to := cmp.Or(r.get("target.cluster.alias"), "target")
 	if r.err == nil && (cmp.Or(source, from) != from || cmp.Or(target, to) != to) {
@@ -119,7 +124,7 @@ func (f *Flow) connector(s settings, path, source, target string) (_, _ string, 
 	}
 	s.find("name")
 	if class := r.get("connector.class"); class != "" && !strings.Contains(class, "MirrorSource") {
-		f.note("%s is a %q, which copies no topic. Give the file of the MirrorSourceConnector, or check the selection before you start",
+		f.warn("%s is a %q, which copies no topic. Give the file of the MirrorSourceConnector, or check the selection before you start",
 			path, class)
 	}
 	return from, to, r.err
@@ -128,19 +133,20 @@ func (f *Flow) connector(s settings, path, source, target string) (_, _ string, 
 // maxClusters bounds the search through all pairs of clusters.
 const maxClusters = 100
 
-// choose returns the only enabled flow that fits the aliases, and sets the others aside.
-func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) {
+// chooseAliases chooses a flow from the file of a dedicated MirrorMaker, and returns the aliases of the flow's two clusters. Exactly one
+// flow must match source and target. The keys of all other flows and clusters are marked as used.
+func (f *Flow) chooseAliases(s settings, source, target string) (_, _ string, _ error) {
 	clusters := s.find("clusters")
 	aliases := slices.Compact(slices.Sorted(slices.Values(list(clusters.value))))
 	if len(aliases) < 2 {
-		return "", "", clusters.bad("it must name at least two clusters, as in clusters = A, B")
+		return "", "", clusters.errorf("it must name at least two clusters, as in clusters = A, B")
 	}
 	if len(aliases) > maxClusters {
-		return "", "", clusters.bad("it names more than %d clusters", maxClusters)
+		return "", "", clusters.errorf("it names more than %d clusters", maxClusters)
 	}
 	for _, alias := range []string{source, target} {
 		if alias != "" && !slices.Contains(aliases, alias) {
-			return "", "", clusters.bad("it has no alias %q, only %s", alias, strings.Join(aliases, ", "))
+			return "", "", clusters.errorf("it has no alias %q, only %s", alias, strings.Join(aliases, ", "))
 		}
 	}
 	var enabled []string
@@ -162,7 +168,7 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 		}
 	}
 	if len(fitting) == 0 && len(enabled) == 0 {
-		return "", "", clusters.bad("no flow between %.40q is enabled: choose one with --source ALIAS --destination ALIAS", aliases)
+		return "", "", clusters.errorf("no flow between %.40q is enabled: choose one with --source ALIAS --destination ALIAS", aliases)
 	}
 	if len(fitting) != 1 {
 		from, to, _ := strings.Cut(enabled[0], "->")
@@ -175,17 +181,17 @@ func (f *Flow) choose(s settings, source, target string) (_, _ string, _ error) 
 	source, target = fitting[0][0], fitting[0][1]
 	chosen := source + "->" + target
 	if !slices.Contains(enabled, chosen) {
-		f.note("The flow %s is carried over, although the file doesn't enable it", chosen)
+		f.warn("The flow %s is carried over, although the file doesn't enable it", chosen)
 	}
 	if others := slices.DeleteFunc(enabled, func(flow string) bool { return flow == chosen }); len(others) > 0 {
-		f.note("Only the flow %s is carried over, not %s. A topic is written on one cluster at a time", chosen, strings.Join(others, ", "))
+		f.warn("Only the flow %s is carried over, not %s. A topic is written on one cluster at a time", chosen, strings.Join(others, ", "))
 		f.BothWays = slices.Contains(others, target+"->"+source)
 	}
 	for key, p := range s {
 		owner, _, _ := strings.Cut(key, ".")
 		ours := strings.HasPrefix(key, chosen+".") || owner == source || owner == target
-		// The user is told of each key that is not marked as used. The keys of other clusters and flows would only clutter that list,
-		// so they are marked. A key with a misspelt alias is still listed.
+		// The user gets a warning that lists each key that is not marked as used. The keys of other clusters and flows would only clutter
+		// that list, so they are marked. A key with a misspelt alias is still listed.
 		p.used = p.used || (!ours && isClusterOrFlow(owner, aliases))
 	}
 	return source, target, nil
@@ -199,29 +205,30 @@ func isClusterOrFlow(prefix string, aliases []string) bool {
 
 var unsafeInName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
 
-// selection translates what the flow copies, and says wherever that differs from MirrorMaker's choice.
-func (f *Flow) selection(r *reader, source, target string, aliases []string) {
+// translateSelection translates the flow's selection of topics, groups and configs. It adds a warning wherever Lockstep will select
+// differently from MirrorMaker.
+func (f *Flow) translateSelection(r *settingsReader, source, target string, aliases []string) {
 	m := &f.Mirror
 	m.Name = unsafeInName.ReplaceAllString(source, "-")
 	if m.Name != source {
-		f.note("The mirror is named %s, because %q can't be a mirror's name", m.Name, source)
+		f.warn("The mirror is named %s, because %q can't be a mirror's name", m.Name, source)
 	}
-	m.Topics.Include = f.patterns(r, []string{".*"}, "topics")
-	m.Groups.Include = f.patterns(r, m.Groups.Include, "groups")
+	m.Topics.Include = f.translatePatterns(r, []string{".*"}, "topics")
+	m.Groups.Include = f.translatePatterns(r, m.Groups.Include, "groups")
 	m.Groups.Enabled = len(m.Groups.Include) > 0
 	if !m.Groups.Enabled {
-		f.note("No group is selected, so groups.enabled is false, and consumers that move start without their offsets")
+		f.warn("No group is selected, so groups.enabled is false, and consumers that move start without their offsets")
 	}
-	m.Groups.Exclude = f.patterns(r, nil, "groups.exclude", "groups.blacklist")
-	m.Configs.Exclude = f.patterns(r, nil, "config.properties.exclude", "config.properties.blacklist")
+	m.Groups.Exclude = f.translatePatterns(r, nil, "groups.exclude", "groups.blacklist")
+	m.Configs.Exclude = f.translatePatterns(r, nil, "config.properties.exclude", "config.properties.blacklist")
 	f.NoACLs = strings.EqualFold(r.get("sync.topic.acls.enabled"), "false")
 	if p := r.settings["replication.factor"]; p != nil {
 		if n, err := strconv.ParseInt(p.value, 10, 16); err == nil && n > 0 {
 			m.ReplicationFactor = int(n)
 			p.used = true
 		}
-		if m.ReplicationFactor == 1 { // Kafka's sample file has that
-			f.note("As in MirrorMaker's file, each copy gets only one replica, so the loss of one broker loses records. " +
+		if m.ReplicationFactor == 1 { // Kafka's sample file sets replication.factor to 1.
+			f.warn("As in MirrorMaker's file, each copy gets only one replica, so the loss of one broker loses records. " +
 				"Remove replication_factor from the mirror unless this is a trial")
 		}
 	}
@@ -229,15 +236,16 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 		p.used = strings.EqualFold(p.value, "true") == m.Groups.Enabled
 	}
 
-	added := slices.Concat(m.Topics.Exclude, f.ownTopics(r, source, target, aliases))
-	theirs := f.patterns(r, nil, "topics.exclude", "topics.blacklist")
+	added := slices.Concat(m.Topics.Exclude, f.mirrorMakerTopics(r, source, target, aliases))
+	theirs := f.translatePatterns(r, nil, "topics.exclude", "topics.blacklist")
 	added = slices.DeleteFunc(added, func(x string) bool { return slices.Contains(theirs, x) })
 	m.Topics.Exclude = slices.Concat(added, theirs)
 	if len(added) > 0 {
-		f.note("topics.exclude also leaves out internal topics, and those that MirrorMaker makes: %s", strings.Join(added, ", "))
+		f.warn("topics.exclude also leaves out internal topics, and those that MirrorMaker makes: %s", strings.Join(added, ", "))
 	}
 
-	// Applications that move need these too.
+	// MirrorMaker excludes some topics and groups by default. Lockstep mirrors them, because applications that move to the other cluster
+	// need them.
 	var kept []string
 	if r.first("topics.exclude", "topics.blacklist") == nil {
 		kept = append(kept, `applications' topics that begin with "__", or end in "internal" or ".replica"`)
@@ -246,25 +254,26 @@ func (f *Flow) selection(r *reader, source, target string, aliases []string) {
 		kept = append(kept, "the groups of Connect and of console consumers")
 	}
 	if len(kept) > 0 {
-		f.note("Unlike MirrorMaker, Lockstep doesn't leave out %s", strings.Join(kept, ", nor "))
+		f.warn("Unlike MirrorMaker, Lockstep doesn't leave out %s", strings.Join(kept, ", nor "))
 	}
 }
 
-// ownTopics returns expressions for the topics that MirrorMaker has made on the source. An application's topic may end in
-// ".heartbeats" too, so only aliases count in front of that.
-func (f *Flow) ownTopics(r *reader, source, target string, aliases []string) []string {
+// mirrorMakerTopics returns regular expressions for the topics that MirrorMaker has created on the source. The expression for heartbeat
+// topics allows only cluster aliases as prefixes, because an application's topic may end in ".heartbeats" too.
+func (f *Flow) mirrorMakerTopics(r *settingsReader, source, target string, aliases []string) []string {
 	separator := "."
 	copies := []string{}
 	switch policy := r.get("replication.policy.class"); {
 	case strings.HasSuffix(policy, ".IdentityReplicationPolicy"), strings.HasSuffix(policy, ".LegacyReplicationPolicy"):
-		f.note("Lockstep leaves the topics alone that MirrorMaker has filled on the destination. " +
+		f.warn("Lockstep leaves the topics alone that MirrorMaker has filled on the destination. " +
 			"End MirrorMaker, and then delete them or see docs/how-to/init.md")
 	case policy == "" || strings.HasSuffix(policy, ".DefaultReplicationPolicy"):
 		separator = cmp.Or(r.get("replication.policy.separator"), separator)
-		copies = append(copies, regexp.QuoteMeta(target+separator)+".*") // these came from the destination
-		f.note("Topics keep their names, without MirrorMaker's prefix %q", source+separator)
+		// MirrorMaker has copied the topics with this prefix from the destination.
+		copies = append(copies, regexp.QuoteMeta(target+separator)+".*")
+		f.warn("Topics keep their names, without MirrorMaker's prefix %q", source+separator)
 	default:
-		f.note("Topics keep their names, whatever %s makes of them. "+
+		f.warn("Topics keep their names, whatever %s makes of them. "+
 			"If the destination has MirrorMaker's copies under those names, see docs/how-to/init.md", policy)
 	}
 	var quoted []string
@@ -275,18 +284,20 @@ func (f *Flow) ownTopics(r *reader, source, target string, aliases []string) []s
 	return append([]string{`mm2-.*\.internal`, `.*\.checkpoints\.internal`, heartbeats}, copies...)
 }
 
-// javaOnly matches what RE2 would take for something else: the union and the intersection of classes, and \v.
+// javaOnly matches the syntax of Java's regular expressions that has a different meaning in RE2: the union and the intersection of
+// character classes, and \v.
 var javaOnly = regexp.MustCompile(`^(?:\\.|[^\\])*?(?:\[(?:\\.|[^\\\]])*(?:\[|&&)|\\v)`)
 
-// patterns returns the Java expressions of a list that mean the same in RE2, and names the others.
-func (f *Flow) patterns(r *reader, otherwise []string, keys ...string) (out []string) {
+// translatePatterns reads a list of Java regular expressions, and returns the expressions that have the same meaning in RE2. It adds a
+// warning for each other expression. If none of the keys is set, it returns the argument otherwise.
+func (f *Flow) translatePatterns(r *settingsReader, otherwise []string, keys ...string) (out []string) {
 	p := r.first(keys...)
 	if p == nil {
 		return otherwise
 	}
 	for _, x := range list(r.resolve(p, p.value)) {
 		if _, err := regexp.Compile(x); err != nil || javaOnly.MatchString(x) {
-			f.note("%q of %s is not carried over, because Lockstep's expressions (RE2) can't say that. "+
+			f.warn("%q of %s is not carried over, because Lockstep's expressions (RE2) can't say that. "+
 				"Check the selection before you start", x, p.key)
 		} else {
 			out = append(out, x)

@@ -16,17 +16,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// property is one key of a file. No error quotes a value that may be a secret.
+// property is one key and its value from a Kafka client's configuration file, with its position in the file and whether the translation has
+// used it. An error must not quote a value that may be a secret.
 type property struct {
-	key, value string
-	file       string
-	line       int // 0 in JSON
-	used       bool
-	beaten     bool // another name of the same setting has won
-	doubtful   bool // its characters would be others in UTF-8
+	key, value        string
+	file              string
+	line              int // 0 if the file is JSON
+	used              bool
+	overridden        bool // overridden is set if the same setting has a different value under another key, which takes precedence.
+	ambiguousEncoding bool // ambiguousEncoding is set if the value was read as ISO 8859-1, and would be different if read as UTF-8.
 }
 
-func (p *property) bad(format string, args ...any) error {
+func (p *property) errorf(format string, args ...any) error {
 	return fmt.Errorf("%s: %s: %s", p.place(), p.key, fmt.Sprintf(format, args...))
 }
 
@@ -37,13 +38,14 @@ func (p *property) place() string {
 	return fmt.Sprintf("%s, line %d", p.file, p.line)
 }
 
-// strimziRE matches a resource or a list of them, in YAML or JSON. YAML would pass for Java's properties.
+// strimziRE matches a Kubernetes resource of Strimzi, or a list of such resources, in YAML or JSON. Without this check, the YAML would be
+// parsed as Java properties.
 var strimziRE = regexp.MustCompile(`(?m)(?:^[ \t-]*|")apiVersion"?\s*:\s*["']?kafka\.strimzi\.io/`)
 
-// parse tells a file's kind by its content, and returns its properties in order.
+// parse detects a file's format from its content, and returns the file's properties in order.
 func parse(b []byte) ([]*property, error) {
 	text := string(textfile.UTF8(b))
-	marked := len(text) != len(b) // by a byte order mark or by UTF-16, so the encoding is known
+	encodingKnown := len(text) != len(b) // The conversion changes the length only if the file has a byte order mark or is in UTF-16.
 	text = strings.TrimSuffix(text, "\x1a")
 	switch {
 	case strings.ContainsRune(text, 0):
@@ -59,18 +61,18 @@ func parse(b []byte) ([]*property, error) {
 	if entries, isJAAS, err := kafkaClientSection(text); isJAAS {
 		return []*property{{key: clientSection, value: entries}}, err
 	}
-	if props := librdkafkaProperties(text); ofLibrdkafka(props) {
+	if props := librdkafkaProperties(text); isLibrdkafkaFile(props) {
 		return props, nil
 	}
-	if marked {
+	if encodingKnown {
 		return javaProperties(text)
 	}
-	// Kafka's tools read ISO 8859-1, so a password that works with them is the one read that way.
-	latin, _ := charmap.ISO8859_1.NewDecoder().String(text) // every byte has a character
+	// Kafka's tools read a properties file as ISO 8859-1. Lockstep must do the same to get the password that works with those tools.
+	latin, _ := charmap.ISO8859_1.NewDecoder().String(text) // This can't fail, because every byte is a character in ISO 8859-1.
 	props, err := javaProperties(latin)
 	if other, _ := javaProperties(text); utf8.ValidString(text) && len(other) == len(props) {
 		for i, p := range props {
-			p.doubtful = p.value != other[i].value
+			p.ambiguousEncoding = p.value != other[i].value
 		}
 	}
 	return props, err
@@ -82,7 +84,7 @@ func lines(text string) []string {
 
 const javaSpace = " \t\f"
 
-// javaProperties follows java.util.Properties.load.
+// javaProperties parses a properties file in the same way as java.util.Properties.load.
 func javaProperties(text string) (out []*property, _ error) {
 	all := lines(text)
 	for i := 0; i < len(all); i++ {
@@ -129,7 +131,7 @@ func isBlankOrComment(line string) bool {
 }
 
 func unescape(s string) (_ string, ok bool) {
-	var units []uint16 // two \u may be the halves of one character
+	var units []uint16 // The text is collected as UTF-16, because two \u escapes may together encode one character.
 	for in := []rune(s); len(in) > 0; in = in[1:] {
 		r := in[0]
 		if r == '\\' && len(in) > 1 {
@@ -153,7 +155,7 @@ func unescape(s string) (_ string, ok bool) {
 	return string(utf16.Decode(units)), true
 }
 
-// librdkafkaProperties reads a file as kcat does, which knows neither escapes nor continued lines.
+// librdkafkaProperties parses a properties file as kcat does, without escapes and without continued lines.
 func librdkafkaProperties(text string) (out []*property) {
 	for i, line := range lines(text) {
 		line = strings.TrimSpace(line)
@@ -165,8 +167,8 @@ func librdkafkaProperties(text string) (out []*property) {
 	return out
 }
 
-// ofLibrdkafka reports whether there is a key that only librdkafka has, and none that only Java has.
-func ofLibrdkafka(props []*property) (found bool) {
+// isLibrdkafkaFile reports whether the properties contain a key that is specific to librdkafka, and no key that is specific to Java.
+func isLibrdkafkaFile(props []*property) (found bool) {
 	for _, p := range props {
 		switch p.key {
 		case "sasl.jaas.config", "ssl.truststore.location", "clusters":
@@ -180,7 +182,7 @@ func ofLibrdkafka(props []*property) (found bool) {
 	return found
 }
 
-// connectorJSON reads a connector as the APIs of Connect and of MSK Connect take and show it.
+// connectorJSON parses a connector's configuration in the JSON formats of the APIs of Kafka Connect and MSK Connect.
 func connectorJSON(text string) (out []*property, _ error) {
 	var all map[string]json.RawMessage
 	err := json.Unmarshal([]byte(text), &all)
@@ -196,7 +198,7 @@ func connectorJSON(text string) (out []*property, _ error) {
 		return nil, errors.New("its config is not a JSON object")
 	}
 	for key, raw := range all {
-		value := string(raw) // a number or a boolean
+		value := string(raw) // A number or a boolean keeps its JSON text as the value.
 		_ = json.Unmarshal(raw, &value)
 		if string(raw) != "null" {
 			out = append(out, &property{key: key, value: value})

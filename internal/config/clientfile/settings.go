@@ -16,7 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// settings are properties by key. Several may share a property under different keys.
+// settings is a map of the properties from a Kafka client's configuration files, by key. Several maps may share one property under
+// different keys, for example with and without a prefix.
 type settings map[string]*property
 
 func load(path string) (settings, error) {
@@ -38,14 +39,15 @@ func index(path string, props []*property) settings {
 	s := settings{}
 	for _, p := range props {
 		p.file = path
-		// Kafka trims each value, and the last of two equal keys counts.
+		// Kafka trims each value. If a key occurs twice, Kafka uses the last value.
 		p.value = strings.TrimFunc(p.value, func(r rune) bool { return r <= ' ' })
 		s[p.key] = p
 	}
 	return s
 }
 
-// under returns the properties that have one of the prefixes, without it. A later prefix wins.
+// under returns the properties whose keys have one of the prefixes, with the prefix removed from each key. If two keys then become equal,
+// the later prefix takes precedence.
 func (s settings) under(prefixes ...string) settings {
 	out := settings{}
 	for _, prefix := range prefixes {
@@ -58,7 +60,7 @@ func (s settings) under(prefixes ...string) settings {
 	return out
 }
 
-// find returns the property of the first key that is there, or nil. All of the keys count as used.
+// find returns the property of the first key that is set, or nil. It marks the properties of all the keys as used.
 func (s settings) find(keys ...string) (first *property) {
 	for _, key := range keys {
 		if p := s[key]; p != nil {
@@ -69,12 +71,13 @@ func (s settings) find(keys ...string) (first *property) {
 	return first
 }
 
-// first is find for keys that are names of the same setting. It notes which of them give way to another value.
+// first is like find, for keys that are alternative names of one setting. It also marks a property as overridden if its value differs from
+// the returned property's value.
 func (s settings) first(keys ...string) *property {
 	first := s.find(keys...)
 	for _, key := range keys {
 		if p := s[key]; p != nil && p.value != first.value && p.value != "" {
-			p.beaten = true
+			p.overridden = true
 		}
 	}
 	return first
@@ -93,10 +96,11 @@ func list(value string) (out []string) {
 
 var keyRE = regexp.MustCompile(`^[A-Za-z][\w>-]*(?:\.[\w>-]+)*$`)
 
-// name returns what a message calls the property: its key, or its file and line if the key may be a piece of a secret. That happens
-// when a password or a private key spans several lines, and one of them lacks the backslash that continues it.
+// name returns how a message refers to the property: by its key, or by its file and line if the key may be a piece of a secret. A piece of
+// a secret is parsed as a key when a password or a private key has several lines, and a line lacks the final backslash.
 func (p *property) name() string {
-	// Such a piece reads as a key without a value, or with the = of base64's padding as the value. JSON has no such pieces.
+	// A piece of a secret is parsed as a key without a value, or as a key whose value is the "=" of base64 padding. This can't happen in
+	// JSON.
 	ofJSON := p.line == 0
 	if ofJSON || (p.value != "" && p.value[0] != '=') {
 		if keyRE.MatchString(p.key) && len(p.key) < 100 {
@@ -106,11 +110,11 @@ func (p *property) name() string {
 	return p.place()
 }
 
-// honoured has the values with which Lockstep behaves as a client would, for the keys that are read although Lockstep has no
-// setting for them, or not for every value.
-func honoured(key string) *regexp.Regexp {
+// supportedValues returns an expression for the values of a key with which Lockstep behaves as the client would. It covers the keys that
+// this package reads although Lockstep has no equivalent setting, or none for some values. For other keys, it returns nil.
+func supportedValues(key string) *regexp.Regexp {
 	for end, values := range map[string]string{
-		"store.type":                          `(?i)JKS|JCEKS|PKCS12|PEM`, // a store's content tells
+		"store.type":                          `(?i)JKS|JCEKS|PKCS12|PEM`, // Lockstep detects a store's type from its content.
 		"ssl.protocol":                        `TLS|TLSv1\.3`,
 		"ssl.enabled.protocols":               `TLSv1\.3|TLSv1\.2\s*,\s*TLSv1\.3|TLSv1\.3\s*,\s*TLSv1\.2`,
 		"callback.handler.class":              `(org\.apache\.kafka|software\.amazon\.msk|io\.strimzi\.kafka\.oauth)\..*`,
@@ -125,45 +129,47 @@ func honoured(key string) *regexp.Regexp {
 	return nil
 }
 
-// carried reports whether a property has its effect in Lockstep too.
-func (p *property) carried() bool {
-	if values := honoured(p.key); values != nil {
+// isTranslated reports whether the property has the same effect in Lockstep as in the client.
+func (p *property) isTranslated() bool {
+	if values := supportedValues(p.key); values != nil {
 		return p.used && (values.MatchString(p.value) || variableRE.MatchString(p.value))
 	}
-	return p.used && !p.beaten
+	return p.used && !p.overridden
 }
 
-// unused returns a sentence that names the properties that are not carried over, if there are any.
-func (s settings) unused() []string {
+// untranslatedWarning returns one warning that lists the properties that have no effect in Lockstep, or nil if there are none.
+func (s settings) untranslatedWarning() []string {
 	var names []string
 	byPlace := func(a, b *property) int { return cmp.Or(a.line-b.line, cmp.Compare(a.key, b.key)) }
 	for _, p := range slices.SortedFunc(maps.Values(s), byPlace) {
-		if !p.carried() {
+		if !p.isTranslated() {
 			names = append(names, p.name())
 		}
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	const most = 500 // a connector's tuning alone can have 50
+	const most = 500 // The limit is high, because a connector's tuning alone can have 50 keys.
 	if len(names) > most {
 		names = append(names[:most], fmt.Sprintf("and %d more", len(names)-most))
 	}
 	return []string{"These settings are not carried over: " + strings.Join(names, ", ")}
 }
 
-// reader reads values until the first error, which it keeps.
-type reader struct {
+// settingsReader looks up values in a Kafka client's properties, and replaces the variables of config providers in them. It stores the
+// first error, so that the caller can check for errors once at the end.
+type settingsReader struct {
 	settings
 	providers map[string]string // the class of each config provider
 	err       error
 }
 
-func newReader(s, whole settings) *reader {
-	r := &reader{settings: s, providers: map[string]string{}}
+func newSettingsReader(s, whole settings) *settingsReader {
+	r := &settingsReader{settings: s, providers: map[string]string{}}
 	if p := whole.find("config.providers"); p != nil {
 		for _, name := range list(p.value) {
-			r.providers[name] = name // Connect keeps the classes in the worker's file
+			// The provider's name is the default for its class, because Kafka Connect has the classes in the worker's file.
+			r.providers[name] = name
 			if class := whole.find("config.providers." + name + ".class"); class != nil {
 				r.providers[name] = class.value
 			}
@@ -174,10 +180,10 @@ func newReader(s, whole settings) *reader {
 	return r
 }
 
-func (r *reader) fail(err error) { r.err = cmp.Or(r.err, err) }
+func (r *settingsReader) fail(err error) { r.err = cmp.Or(r.err, err) }
 
-// get returns the value of the first key that is there, or "".
-func (r *reader) get(keys ...string) string {
+// get returns the value of the first key that is set, with its variables replaced, or "".
+func (r *settingsReader) get(keys ...string) string {
 	p := r.first(keys...)
 	if p == nil {
 		return ""
@@ -188,16 +194,17 @@ func (r *reader) get(keys ...string) string {
 // variableRE matches ${provider:path:key} and ${provider:key} (KIP-297).
 var variableRE = regexp.MustCompile(`\$\{([^}:]*):(?:([^}:]*):)?([^}]*)\}`)
 
-// maxVariables bounds the files that one value makes Lockstep read.
+// maxVariables limits the variables in one value, and so the number of files that Lockstep reads for that value.
 const maxVariables = 16
 
-// resolve replaces the variables in a part of p's value. As in Kafka, one without a provider stays text.
-func (r *reader) resolve(p *property, text string) string {
+// resolve replaces the config providers' variables in text, which is a part of p's value. As in Kafka, a variable with an unknown provider
+// is left unchanged.
+func (r *settingsReader) resolve(p *property, text string) string {
 	return r.resolveAs(p, text, func(value string) string { return value })
 }
 
-// resolveAs passes each variable's value through read.
-func (r *reader) resolveAs(p *property, text string, read func(string) string) string {
+// resolveAs is like resolve, but converts each variable's value with the function read.
+func (r *settingsReader) resolveAs(p *property, text string, read func(string) string) string {
 	count := 0
 	return variableRE.ReplaceAllStringFunc(text, func(variable string) string {
 		m := variableRE.FindStringSubmatch(variable)
@@ -209,10 +216,11 @@ func (r *reader) resolveAs(p *property, text string, read func(string) string) s
 		err := fmt.Errorf("one value may have at most %d variables", maxVariables)
 		count++
 		if count <= maxVariables {
-			value, err = provide(class, m[2], m[3])
+			value, err = providerValue(class, m[2], m[3])
 		}
 		if err != nil {
-			r.fail(p.bad("${%s:…}: %v", m[1], err)) // The rest may be a secret that was pasted there.
+			// The error shows only the provider's name, because the rest of the variable may be a pasted secret.
+			r.fail(p.errorf("${%s:…}: %v", m[1], err))
 		}
 		return read(value)
 	})
@@ -222,7 +230,7 @@ func providerKind(class string) string {
 	return strings.ToLower(strings.TrimSuffix(class[strings.LastIndex(class, ".")+1:], "ConfigProvider"))
 }
 
-func provide(class, path, key string) (string, error) {
+func providerValue(class, path, key string) (string, error) {
 	switch providerKind(class) {
 	case "env", "envvar":
 		if value, ok := os.LookupEnv(key); ok {
@@ -232,13 +240,13 @@ func provide(class, path, key string) (string, error) {
 	case "dir", "directory":
 		path = filepath.Join(path, key)
 		b, err := config.ReadFile(path)
-		return strings.TrimRight(string(b), "\r\n"), textfile.Unnamed(path, err)
+		return strings.TrimRight(string(b), "\r\n"), textfile.RedactPath(path, err)
 	case "file":
 		b, err := config.ReadFile(path)
 		if err != nil {
-			return "", textfile.Unnamed(path, err)
+			return "", textfile.RedactPath(path, err)
 		}
-		props, err := javaProperties(string(b)) // this provider reads UTF-8
+		props, err := javaProperties(string(b)) // Kafka's FileConfigProvider reads its file as UTF-8.
 		for _, p := range slices.Backward(props) {
 			if p.key == key {
 				return p.value, nil
@@ -251,23 +259,24 @@ func provide(class, path, key string) (string, error) {
 }
 
 // envName returns the name of an environment variable if text is nothing but a reference to it.
-func (r *reader) envName(text string) string {
+func (r *settingsReader) envName(text string) string {
 	if m := variableRE.FindStringSubmatch(text); m != nil && m[0] == text && strings.HasPrefix(providerKind(r.providers[m[1]]), "env") {
 		return m[3]
 	}
 	return ""
 }
 
-// path returns the absolute path that the first of some keys names, or "".
-func (r *reader) path(keys ...string) string {
+// path returns the value of the first key that is set as an absolute path, or "".
+func (r *settingsReader) path(keys ...string) string {
 	if p := r.first(keys...); p != nil {
 		return r.absolute(p, r.resolve(p, p.value))
 	}
 	return ""
 }
 
-// absolute looks for a file in the working directory, as Kafka's clients do, and then beside the file that names it.
-func (r *reader) absolute(p *property, path string) string {
+// absolute makes a path absolute. It looks for the file first in the working directory, as Kafka's clients do, and then in the folder of
+// the file that contains the property p.
+func (r *settingsReader) absolute(p *property, path string) string {
 	if path == "" {
 		return ""
 	}
@@ -276,7 +285,7 @@ func (r *reader) absolute(p *property, path string) string {
 	}
 	path, err := filepath.Abs(path)
 	if err != nil {
-		r.fail(p.bad("%v", err))
+		r.fail(p.errorf("%v", err))
 	}
 	return path
 }

@@ -12,20 +12,21 @@ import (
 	"unicode/utf8"
 )
 
-// These limit a file's size, in MiB. A truststore may have every public authority, and a keytab many principals.
+// These limit a file's size. The limit for stores is higher, because a truststore may contain every public certificate authority, and a
+// keytab may contain many principals.
 const (
-	maxText  = 1
-	maxStore = 16
+	maxTextMiB  = 1
+	maxStoreMiB = 16
 )
 
-// ReadSecret returns the bytes of the file that a key or a flag names. People paste a secret in place of its file's
-// name, so an error repeats only as much of the path as exists.
-func ReadSecret(key, path string) ([]byte, error) { return read(key, path, maxStore) }
+// ReadSecret returns the content of a file with a secret. The argument key is the configuration key or the flag that gave the path. Users
+// sometimes paste the secret itself instead of a path, so an error quotes only the part of the path that exists.
+func ReadSecret(key, path string) ([]byte, error) { return read(key, path, maxStoreMiB) }
 
 func read(key, path string, mebibytes int) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", key, Unnamed(path, err))
+		return nil, fmt.Errorf("%s: %w", key, RedactPath(path, err))
 	}
 	defer f.Close()
 	b, err := io.ReadAll(io.LimitReader(f, int64(mebibytes)<<20+1))
@@ -38,8 +39,9 @@ func read(key, path string, mebibytes int) ([]byte, error) {
 	return b, nil
 }
 
-// Unnamed returns the error of opening a path, without the part of the path that does not exist.
-func Unnamed(path string, err error) error {
+// RedactPath takes the error from opening a path, and removes the part of the path that doesn't exist from its text. That part may be a
+// pasted secret.
+func RedactPath(path string, err error) error {
 	failed, ok := errors.AsType[*fs.PathError](err)
 	if !ok || exists(path) {
 		return err
@@ -47,7 +49,7 @@ func Unnamed(path string, err error) error {
 	if strings.Contains(path, "-----BEGIN") {
 		return errors.New("it takes the name of a file, and has PEM text: save the text in a file, and name that")
 	}
-	folder, missing := split(path)
+	folder, missing := splitAtMissing(path)
 	where := "in " + folder
 	similar := similarName(folder, missing)
 	if similar != "" {
@@ -61,8 +63,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// split returns the longest beginning of a path that exists, and the name that follows it.
-func split(path string) (folder, missing string) {
+// splitAtMissing returns the longest prefix of a path that exists, and the path's next element after that prefix.
+func splitAtMissing(path string) (folder, missing string) {
 	folder, err := filepath.Abs(path)
 	if err != nil {
 		return ".", ""
@@ -76,10 +78,10 @@ func split(path string) (folder, missing string) {
 
 // similarName returns the entry of a folder that is closest to a mistyped name, or "" if none is close.
 func similarName(folder, name string) string {
-	entries, _ := os.ReadDir(folder) // One that can't be listed gives no hint.
+	entries, _ := os.ReadDir(folder) // If the folder can't be listed, no name is suggested.
 	closest, least := "", 3
 	for _, e := range entries {
-		n := difference(strings.ToLower(e.Name()), strings.ToLower(name))
+		n := nameDistance(strings.ToLower(e.Name()), strings.ToLower(name))
 		if n < least && 2*n < len(name) {
 			closest = e.Name()
 			least = n
@@ -88,8 +90,9 @@ func similarName(folder, name string) string {
 	return closest
 }
 
-// difference returns the length of the stretch in which two names differ. Another extension counts as one.
-func difference(a, b string) int {
+// nameDistance returns the length of the part in which two file names differ, after their common prefix and suffix are removed. Names that
+// differ only in their extensions have the distance 1.
+func nameDistance(a, b string) int {
 	if a != b && strings.TrimSuffix(a, filepath.Ext(a)) == strings.TrimSuffix(b, filepath.Ext(b)) {
 		return 1
 	}
@@ -102,9 +105,9 @@ func difference(a, b string) int {
 	return max(len(a), len(b))
 }
 
-// ReadText is ReadSecret for text. It drops the white space around it, and refuses a file without any.
+// ReadText is like ReadSecret, but for a text file. It trims the white space around the text, and fails if no text remains.
 func ReadText(key, path string) (string, error) {
-	b, err := read(key, path, maxText)
+	b, err := read(key, path, maxTextMiB)
 	if err != nil {
 		return "", err
 	}
@@ -116,7 +119,8 @@ func ReadText(key, path string) (string, error) {
 	return text, nil
 }
 
-// ReadLine is ReadText for one password or token. It refuses what a broker or a server would only call wrong.
+// ReadLine is like ReadText, but for a file with one password or token. It rejects several lines, invalid UTF-8 and invisible characters,
+// because a broker or a server would only report that the secret is wrong.
 func ReadLine(key, path string) (string, error) {
 	line, err := ReadText(key, path)
 	switch {
@@ -126,14 +130,14 @@ func ReadLine(key, path string) (string, error) {
 		return "", fmt.Errorf("%s: %s has several lines: it must hold one secret, and no comment", key, path)
 	case !utf8.ValidString(line):
 		return "", fmt.Errorf("%s: %s is not valid UTF-8: save it as UTF-8", key, path)
-	case strings.ContainsFunc(line, Invisible):
+	case strings.ContainsFunc(line, IsInvisible):
 		return "", fmt.Errorf("%s: %s has an invisible character, such as a zero-width space or a second byte order mark: "+
 			"type the secret into a new file", key, path)
 	}
 	return line, nil
 }
 
-// Invisible reports whether a character in a secret would not show in an editor.
-func Invisible(r rune) bool {
+// IsInvisible reports whether a character in a secret would not show in an editor.
+func IsInvisible(r rune) bool {
 	return r != '\t' && unicode.In(r, unicode.Cc, unicode.Cf)
 }

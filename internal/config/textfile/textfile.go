@@ -15,7 +15,7 @@ func UTF8(b []byte) []byte {
 	order := unicode.LittleEndian
 	switch {
 	case bytes.HasPrefix(b, []byte{0xff, 0xfe}), bytes.HasPrefix(b, []byte{0xfe, 0xff}):
-	case len(b) >= 4 && b[1] == 0 && b[3] == 0: // ASCII characters in UTF-16 without a mark
+	case len(b) >= 4 && b[1] == 0 && b[3] == 0: // ASCII characters in UTF-16 without a byte order mark
 	case len(b) >= 4 && b[0] == 0 && b[2] == 0:
 		order = unicode.BigEndian
 	default:

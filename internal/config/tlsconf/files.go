@@ -13,37 +13,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/store"
 )
 
-// emptyLooks is how many looks must find a file empty or missing before that counts as meant. A shell empties a file
-// before the command that fills it has begun.
-const emptyLooks = 15
+// emptyPolls is the number of consecutive polls that must find a file empty or missing before Lockstep treats that as intended. The delay
+// is needed because a shell empties a file before the command that writes the new content has started.
+const emptyPolls = 15
 
-// file is a path with the key that names it. An empty path stands for no file.
+// file is the path of a TLS file, together with the configuration key that gave the path, for error messages. An empty path means that no
+// file is configured.
 type file struct{ key, path string }
 
-// contents has the bytes of files by their paths.
-type contents map[string][]byte
+// fileContents maps the paths of TLS files to the bytes that were read from them.
+type fileContents map[string][]byte
 
-// setting puts what some files hold into TLS settings.
-type setting func(*tls.Config)
+// applyFunc is a function that stores loaded certificates or certificate authorities in a tls.Config.
+type applyFunc func(*tls.Config)
 
-// part is a group of files that belong together, such as a certificate and its key. Each part is loaded by itself, so
-// that a broken key does not keep an authority's removal from taking effect.
-type part struct {
-	files     []file
-	passwords string // a further file, which is needed only if the others are encrypted
-	load      func(contents) (setting, error)
-	emptied   setting // what an empty or missing file means; nil: it is only broken
+// fileGroup is a group of TLS files that are reloaded together, such as a certificate and its key. Each group is loaded separately, so that
+// the removal of a certificate authority takes effect even if a key file is broken.
+type fileGroup struct {
+	files        []file
+	passwords    string // the path of the password file, which is needed only if the files are encrypted
+	load         func(fileContents) (applyFunc, error)
+	applyIfEmpty applyFunc // applyIfEmpty replaces apply when a file stays empty or missing. If it is nil, such a file is only an error.
 
-	set    setting
-	loaded [sha256.Size]byte // the state of the files from which set is
-	seen   [sha256.Size]byte // their state at the last look
-	looks  int               // how many looks in a row have found that state
-	err    error             // why that state can't be loaded
+	apply        applyFunc
+	loadedDigest [sha256.Size]byte // the digest of the files when apply was loaded from them
+	lastDigest   [sha256.Size]byte // the digest of the files at the last poll
+	stablePolls  int               // the number of consecutive polls that have found lastDigest
+	err          error             // why the files with lastDigest can't be loaded
 }
 
-// read returns the files' contents, and a digest of their state.
-func (p *part) read() (content contents, state [sha256.Size]byte, first error) {
-	content = contents{}
+// read returns the contents of the files, a digest that changes whenever the files change, and the first error.
+func (p *fileGroup) read() (content fileContents, state [sha256.Size]byte, first error) {
+	content = fileContents{}
 	digest := sha256.New()
 	for _, f := range p.files {
 		if f.path == "" {
@@ -55,129 +56,134 @@ func (p *part) read() (content contents, state [sha256.Size]byte, first error) {
 		fmt.Fprintf(digest, "%v %d\x00%s", err, len(b), b)
 	}
 	if p.passwords != "" {
-		content[p.passwords], _ = textfile.ReadSecret("password_file", p.passwords) // The certificate's part reports its error.
+		// The error is ignored, because the certificate's group reads the same file and reports the error.
+		content[p.passwords], _ = textfile.ReadSecret("password_file", p.passwords)
 		digest.Write(content[p.passwords])
 	}
 	return content, [sha256.Size]byte(digest.Sum(nil)), first
 }
 
-func (p *part) open() error {
+func (p *fileGroup) open() error {
 	content, state, err := p.read()
 	if err != nil {
 		return err
 	}
-	p.loaded = state
-	p.set, err = p.load(content)
+	p.loadedDigest = state
+	p.apply, err = p.load(content)
 	return err
 }
 
-// look takes a change when two looks agree, because a half-written file may be valid and lack an authority. It returns
-// each error once.
-func (p *part) look() (changed bool, _ error) {
+// poll reads the files, and loads them if they have changed. It waits until two consecutive polls find the same content, because a
+// half-written file may be valid and still lack a certificate authority. Each error is returned only once.
+func (p *fileGroup) poll() (changed bool, _ error) {
 	content, state, err := p.read()
-	if state != p.seen {
-		p.seen = state
-		p.looks = 0
+	if state != p.lastDigest {
+		p.lastDigest = state
+		p.stablePolls = 0
 	}
-	p.looks++
+	p.stablePolls++
 	switch {
-	case state == p.loaded:
+	case state == p.loadedDigest:
 		p.err = nil
-	case p.looks == 2:
-		p.err = cmp.Or(err, p.cutOff(content))
+	case p.stablePolls == 2:
+		p.err = cmp.Or(err, p.checkComplete(content))
 		if p.err == nil {
-			p.err = p.take(content)
+			p.err = p.loadChanged(content)
 		}
 		return p.err == nil, p.err
-	case errors.Is(p.err, ErrOwnCertificate) && p.looks > 2: // That depends on other files too.
-		p.err = p.take(content)
+	case errors.Is(p.err, ErrOwnCertificate) && p.stablePolls > 2:
+		// This error also depends on the files of Lockstep's own certificate, so every poll tries again.
+		p.err = p.loadChanged(content)
 		return p.err == nil, nil
-	case p.looks == emptyLooks && p.meansNone():
-		p.set = p.emptied
-		p.loaded = [sha256.Size]byte{}
+	case p.stablePolls == emptyPolls && p.emptyOrMissing():
+		p.apply = p.applyIfEmpty
+		p.loadedDigest = [sha256.Size]byte{}
 		p.err = fmt.Errorf("%w; so no client's certificate is accepted any more", p.err)
 		return true, p.err
 	}
 	return false, nil
 }
 
-func (p *part) take(content contents) error {
+func (p *fileGroup) loadChanged(content fileContents) error {
 	set, err := p.load(content)
 	if err == nil {
-		p.set = set
-		p.loaded = p.seen
+		p.apply = set
+		p.loadedDigest = p.lastDigest
 	}
 	return err
 }
 
-// cutOff is not asked at the start, where the blocks that are whole are better than none.
-func (p *part) cutOff(content contents) error {
+// checkComplete returns an error if a file ends in the middle of a PEM block. The first load skips this check, because at startup the
+// complete blocks are better than no blocks.
+func (p *fileGroup) checkComplete(content fileContents) error {
 	for _, f := range p.files {
-		if store.CutOff(content[f.path]) {
+		if store.EndsInsideBlock(content[f.path]) {
 			return fmt.Errorf("%s: %s ends in the middle of a PEM block: write it again", f.key, f.path)
 		}
 	}
 	return nil
 }
 
-func (p *part) meansNone() bool {
-	return p.emptied != nil && (errors.Is(p.err, store.ErrNoEntry) || errors.Is(p.err, fs.ErrNotExist))
+func (p *fileGroup) emptyOrMissing() bool {
+	return p.applyIfEmpty != nil && (errors.Is(p.err, store.ErrNoEntry) || errors.Is(p.err, fs.ErrNotExist))
 }
 
-// files are settings made of files. The first load must succeed. Later, a part that can't be loaded stays as it was.
+// files is a tls.Config that is built from certificate and key files, and is rebuilt when those files change. The first load must succeed.
+// If some files can't be loaded later, their previous content stays in use.
 type files struct {
-	what  string // for errors and logs
-	base  *tls.Config
-	parts []*part // Reload owns them
+	what   string // describes the settings in errors and logs
+	base   *tls.Config
+	groups []*fileGroup // used only by the goroutine that calls Reload
 
 	current atomic.Pointer[tls.Config]
-	broken  atomic.Pointer[error]
+	loadErr atomic.Pointer[error]
 }
 
-func newFiles(what string, base *tls.Config, parts ...*part) (*files, error) {
-	for _, p := range parts {
+func newFiles(what string, base *tls.Config, groups ...*fileGroup) (*files, error) {
+	for _, p := range groups {
 		err := p.open()
 		if err != nil {
 			return nil, err
 		}
 	}
-	f := &files{what: what, base: base, parts: parts}
+	f := &files{what: what, base: base, groups: groups}
 	f.assemble()
 	return f, nil
 }
 
-// assemble clones settings that have never been used, so the result has session tickets of its own.
+// assemble builds a new tls.Config from the loaded files, and makes it the current one. It clones f.base, which no connection has ever
+// used, so the result doesn't accept older session tickets.
 func (f *files) assemble() {
 	cfg := f.base.Clone()
-	for _, p := range f.parts {
-		p.set(cfg)
+	for _, p := range f.groups {
+		p.apply(cfg)
 	}
 	f.current.Store(cfg)
 }
 
-// What names the settings in logs.
-func (f *files) What() string { return f.what }
+// Description returns the name of the settings for logs.
+func (f *files) Description() string { return f.what }
 
-// Reload looks at the files, and makes the settings anew if they have changed and the previous call has seen the same.
-// What can't be loaded is an error once. Only one goroutine may call it.
-func (f *files) Reload() (changed bool, news error) {
+// Reload reads the files, and rebuilds the TLS settings if the files have changed and the previous call found the same new content. If
+// files can't be loaded, only one call returns the error. Only one goroutine may call Reload.
+func (f *files) Reload() (changed bool, newErrs error) {
 	var broken error
-	for _, p := range f.parts {
-		taken, err := p.look()
-		changed = changed || taken
-		news = errors.Join(news, err)
+	for _, p := range f.groups {
+		reloaded, err := p.poll()
+		changed = changed || reloaded
+		newErrs = errors.Join(newErrs, err)
 		broken = cmp.Or(broken, p.err)
 	}
 	if changed {
 		f.assemble()
 	}
-	f.broken.Store(&broken)
-	return changed, news
+	f.loadErr.Store(&broken)
+	return changed, newErrs
 }
 
-// Broken returns why the files could not be loaded at the last Reload, or nil.
-func (f *files) Broken() error {
-	err := f.broken.Load()
+// LoadError returns why the files could not be loaded at the last Reload, or nil.
+func (f *files) LoadError() error {
+	err := f.loadErr.Load()
 	if err == nil || *err == nil {
 		return nil
 	}

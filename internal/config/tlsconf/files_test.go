@@ -36,7 +36,7 @@ func newTwoAuthorities(t *testing.T) twoAuthorities {
 	tlstest.Write(t, l.caFile, slices.Concat(l.first.PEM, l.second.PEM))
 	cert, key := l.first.Files(t, dir, "server", "server", "a.test")
 	server, err := tlsconf.NewServer("listener", tlsconf.ServerOptions{
-		Common: tlsconf.Common{CAFile: l.caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
+		CommonOptions: tlsconf.CommonOptions{CAFile: l.caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
 	})
 	require.NoError(t, err)
 	l.Server, l.key = server, key
@@ -64,12 +64,12 @@ func TestAHalfWrittenFileRemovesNoAuthority(t *testing.T) {
 	} {
 		tlstest.Write(t, l.caFile, content)
 		require.ErrorContains(t, look(l, 100), want)
-		require.ErrorContains(t, l.Broken(), want)
+		require.ErrorContains(t, l.LoadError(), want)
 		require.True(t, l.admits(t, l.second), want)
 	}
 	tlstest.Write(t, l.caFile, slices.Concat(l.first.PEM, l.second.PEM))
 	require.NoError(t, look(l, 1))
-	require.NoError(t, l.Broken())
+	require.NoError(t, l.LoadError())
 }
 
 func TestABrokenKeyDelaysNoRemoval(t *testing.T) {
@@ -114,7 +114,7 @@ func TestClientsNeverGetLockstepsSubjectByAReload(t *testing.T) {
 	dir, ca := t.TempDir(), tlstest.NewCA(t)
 	load := func(name string, own *tlsconf.Client) *tlsconf.Client {
 		cert, key := ca.Files(t, dir, name, name)
-		c, err := tlsconf.NewClient(name, tlsconf.ClientOptions{Common: tlsconf.Common{CertFile: cert, KeyFile: key}, Own: own})
+		c, err := tlsconf.NewClient(name, tlsconf.ClientOptions{CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: key}, Own: own})
 		require.NoError(t, err)
 		return c
 	}

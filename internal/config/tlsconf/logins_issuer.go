@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// issuedLife is how long an issued certificate is valid. Brokers look at that only in the handshake.
-	issuedLife = time.Hour
+	// certLifetime is how long an issued certificate is valid. Brokers check the validity only in the TLS handshake.
+	certLifetime = time.Hour
 	// clockSkew is how far a broker's clock may be behind.
 	clockSkew = 5 * time.Minute
-	// mostIssued bounds the certificates that are kept for the next connection of their subject.
-	mostIssued = 4096
+	// maxCachedCerts limits the number of issued certificates that are cached for later connections with the same subject.
+	maxCachedCerts = 4096
 )
 
 // These are the reasons for which a verified client gets no certificate.
@@ -29,47 +29,50 @@ var (
 	ErrExcluded = errors.New("client_identity.exclude names it")
 )
 
-// IssuerOptions are the settings of an Issuer.
+// IssuerOptions are the settings for issuing certificates on behalf of clients: the files of the certificate authority that signs them, and
+// the subjects that must not get a certificate.
 type IssuerOptions struct {
-	CertFile, KeyFile, PasswordFile string // of an authority that the brokers trust
+	CertFile, KeyFile, PasswordFile string // the files of a certificate authority that the brokers trust
 	Exclude                         []Name
-	Own                             *Own
+	Own                             *OwnNames
 }
 
-// Issuer makes the certificates that brokers see in place of the clients' own. It is a [Reloader].
+// Issuer is a certificate authority inside Lockstep. A client's TLS certificate can't pass through a proxy, so the Issuer signs a new
+// certificate with the client's subject, which Lockstep presents to the brokers. Issuer implements [Reloader].
 type Issuer struct {
 	*files
 	o   IssuerOptions
-	key *ecdsa.PrivateKey // of all issued certificates; it never leaves the process
+	key *ecdsa.PrivateKey // the private key of all issued certificates, which never leaves the process
 	now func() time.Time
 
 	cacheMu sync.Mutex
-	cache   map[string]*issued // by the subject's bytes
+	cache   map[string]*cachedCert // keyed by the encoded subject
 }
 
-// issued is a certificate that is signed once, by the first connection that needs it, and outside the cache's lock.
-type issued struct {
-	by    *tls.Config // the files as they were then
-	renew time.Time
-	get   func() (*tls.Certificate, error)
+// cachedCert is a cache entry for the certificate that Lockstep presents to brokers on behalf of the clients with one subject. The first
+// connection that needs the certificate signs it, outside the cache's lock.
+type cachedCert struct {
+	authority *tls.Config // the version of the authority's files that signs the certificate
+	renewAt   time.Time
+	get       func() (*tls.Certificate, error)
 }
 
-// NewIssuer loads the files.
+// NewIssuer loads the certificate authority's files, and returns an Issuer that signs with that authority.
 func NewIssuer(what string, o IssuerOptions) (*Issuer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	names := []file{{"ca_cert_file", o.CertFile}, {"ca_key_file", o.KeyFile}, {"tls.password_file", o.PasswordFile}}
-	f, err := newFiles(what, &tls.Config{}, &part{files: names, load: o.load})
+	f, err := newFiles(what, &tls.Config{}, &fileGroup{files: names, load: o.load})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
-	return &Issuer{files: f, o: o, key: key, now: time.Now, cache: map[string]*issued{}}, nil
+	return &Issuer{files: f, o: o, key: key, now: time.Now, cache: map[string]*cachedCert{}}, nil
 }
 
-func (o IssuerOptions) load(content contents) (setting, error) {
-	certs, err := Common{CertFile: o.CertFile, KeyFile: o.KeyFile, PasswordFile: o.PasswordFile}.certificates(content)
+func (o IssuerOptions) load(content fileContents) (applyFunc, error) {
+	certs, err := CommonOptions{CertFile: o.CertFile, KeyFile: o.KeyFile, PasswordFile: o.PasswordFile}.certificates(content)
 	if err != nil {
 		return nil, err
 	}
@@ -77,29 +80,30 @@ func (o IssuerOptions) load(content contents) (setting, error) {
 		return nil, fmt.Errorf("%s has %d keys, and must have one: "+
 			"copy the authority's into a store of its own with keytool -importkeystore -srcalias", o.KeyFile, len(certs))
 	}
-	if len(certs) == 0 || !signs(certs[0].Leaf) {
+	if len(certs) == 0 || !canSign(certs[0].Leaf) {
 		return nil, fmt.Errorf("%s is not the certificate of an authority: it needs CA:TRUE and the key usage keyCertSign", o.CertFile)
 	}
 	return func(cfg *tls.Config) { cfg.Certificates = certs }, nil
 }
 
-func signs(ca *x509.Certificate) bool {
+func canSign(ca *x509.Certificate) bool {
 	return ca.IsCA && (ca.KeyUsage == 0 || ca.KeyUsage&x509.KeyUsageCertSign != 0)
 }
 
-// Expires returns when the authority's certificate ends.
+// Expires returns when the authority's certificate expires.
 func (i *Issuer) Expires() time.Time { return leaf(i.current.Load()).NotAfter }
 
-// Admit returns an error if a client may not have its subject shown to the brokers.
+// Admit returns an error if Lockstep must not present the subject of this client certificate to the brokers.
 func (i *Issuer) Admit(client *x509.Certificate) error {
 	subject, err := subjectOf(client)
 	switch {
 	case err != nil:
 	case i.o.Own.has(subject):
 		err = ErrOwnName
-	case slices.ContainsFunc(i.o.Exclude, func(n Name) bool { return n.within(subject) }):
+	case slices.ContainsFunc(i.o.Exclude, func(n Name) bool { return n.isSubsetOf(subject) }):
 		err = ErrExcluded
-	case i.now().After(client.NotAfter): // a connection that a switch carries over can be older than its certificate
+	case i.now().After(client.NotAfter):
+		// A connection can outlive its client's certificate, and a switch then needs a new certificate for the other cluster.
 		err = errors.New("its certificate has expired")
 	default:
 		return nil
@@ -107,8 +111,8 @@ func (i *Issuer) Admit(client *x509.Certificate) error {
 	return fmt.Errorf("the client %q is refused: %w", client.Subject.String(), err)
 }
 
-// Issue returns a certificate with exactly the subject of a client's, which the caller must have verified. Nothing
-// else is copied. It may sign, so an event loop must not call it.
+// Issue returns a certificate with exactly the same subject as the client's certificate, which the caller must have verified. Nothing else
+// is copied from the client's certificate. Issue may have to compute a signature, so an event loop must not call it.
 func (i *Issuer) Issue(client *x509.Certificate) (*tls.Certificate, error) {
 	if err := i.Admit(client); err != nil {
 		return nil, err
@@ -121,15 +125,15 @@ func (i *Issuer) Issue(client *x509.Certificate) (*tls.Certificate, error) {
 	}
 	i.cacheMu.Lock()
 	e := i.cache[subject]
-	if e == nil && len(i.cache) >= mostIssued {
+	if e == nil && len(i.cache) >= maxCachedCerts {
 		for other := range i.cache {
 			delete(i.cache, other)
 			break
 		}
 	}
-	// Round drops the monotonic clock, because the certificate's times are those of the wall clock.
-	if e == nil || e.by != by || now.After(e.renew) {
-		e = &issued{by: by, renew: now.Round(0).Add(issuedLife / 2)}
+	// Round(0) below drops the monotonic clock reading, because a certificate's validity is measured by the wall clock.
+	if e == nil || e.authority != by || now.After(e.renewAt) {
+		e = &cachedCert{authority: by, renewAt: now.Round(0).Add(certLifetime / 2)}
 		e.get = sync.OnceValues(func() (*tls.Certificate, error) { return i.sign(by.Certificates[0], subject, now) })
 		i.cache[subject] = e
 	}
@@ -139,7 +143,7 @@ func (i *Issuer) Issue(client *x509.Certificate) (*tls.Certificate, error) {
 
 func (i *Issuer) sign(ca tls.Certificate, subject string, now time.Time) (*tls.Certificate, error) {
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		RawSubject: []byte(subject), NotBefore: now.Add(-clockSkew), NotAfter: now.Add(issuedLife),
+		RawSubject: []byte(subject), NotBefore: now.Add(-clockSkew), NotAfter: now.Add(certLifetime),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, BasicConstraintsValid: true,
 	}, ca.Leaf, &i.key.PublicKey, ca.PrivateKey)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 
 func testIssuer(t *testing.T, ca *tlstest.CA, dir string, exclude ...string) *Issuer {
 	t.Helper()
-	o := IssuerOptions{Own: &Own{}}
+	o := IssuerOptions{Own: &OwnNames{}}
 	o.CertFile, o.KeyFile = ca.OwnFiles(t, dir, "issuer")
 	for _, text := range exclude {
 		n, err := ParseName(text)
@@ -62,10 +62,10 @@ func TestIssuedCertificates(t *testing.T) {
 	require.False(t, first.IsCA)
 	require.Empty(t, first.DNSNames)
 	require.Equal(t, []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, first.ExtKeyUsage)
-	require.Equal(t, issuedLife+clockSkew, first.NotAfter.Sub(first.NotBefore))
+	require.Equal(t, certLifetime+clockSkew, first.NotAfter.Sub(first.NotBefore))
 	require.Equal(t, first.Raw, issuedBy(t, i, ca, client).Raw, "it is signed once")
 
-	now = now.Add(issuedLife * 3 / 4)
+	now = now.Add(certLifetime * 3 / 4)
 	require.True(t, issuedBy(t, i, ca, client).NotAfter.After(first.NotAfter), "it is renewed before it ends")
 
 	next := tlstest.NewCA(t)
@@ -94,14 +94,14 @@ func TestIssuedCertificates(t *testing.T) {
 
 func TestIssuerKeepsABoundedNumber(t *testing.T) {
 	i := testIssuer(t, tlstest.NewCA(t), t.TempDir())
-	for n := range mostIssued - 2 {
-		i.cache[fmt.Sprint(n)] = &issued{}
+	for n := range maxCachedCerts - 2 {
+		i.cache[fmt.Sprint(n)] = &cachedCert{}
 	}
 	for n := range 5 {
 		_, err := i.Issue(clientNamed(t, "CN", fmt.Sprint("app-", n)))
 		require.NoError(t, err)
 	}
-	require.Len(t, i.cache, mostIssued)
+	require.Len(t, i.cache, maxCachedCerts)
 }
 
 func TestRefusedNames(t *testing.T) {

@@ -6,17 +6,20 @@ import (
 	"sync"
 )
 
-// Own collects the names under which Lockstep itself logs in, at any cluster. It forgets none, because a name keeps its
-// rights at the brokers when Lockstep stops using it. The zero value is ready, and it is a [Reloader].
-type Own struct {
+// OwnNames is the set of user names and certificate subjects with which Lockstep itself logs in at any cluster. It is used to keep clients
+// from getting Lockstep's rights under one of these names. Names are never removed, because a name keeps its rights at the brokers after
+// Lockstep stops using it.
+//
+// The zero value is ready for use. OwnNames implements [Reloader].
+type OwnNames struct {
 	mu    sync.Mutex
-	names map[string][]Name  // by where they come from
-	files map[string]*Client // by the name of the certificate's file
+	names map[string][]Name  // keyed by the user name or the subject from which the names are derived
+	files map[string]*Client // keyed by the path of the certificate's file
 }
 
-// AddUser adds the name of a SASL login. A broker's rules usually map a certificate to its common name, and the two are
-// then the same principal.
-func (o *Own) AddUser(user string) {
+// AddUser adds the user name of a SASL login. The name is stored as a common name, because brokers usually map a certificate to its common
+// name. Such a certificate would have the same principal as the SASL user.
+func (o *OwnNames) AddUser(user string) {
 	if user == "" {
 		return
 	}
@@ -25,8 +28,8 @@ func (o *Own) AddUser(user string) {
 	o.add("user "+user, namesOf(user))
 }
 
-// HasUser reports whether brokers may take a user name or a subject for one of Lockstep's own.
-func (o *Own) HasUser(user string) bool { return slices.ContainsFunc(namesOf(user), o.has) }
+// HasUser reports whether brokers may map a user name or a subject to the same principal as one of Lockstep's own logins.
+func (o *OwnNames) HasUser(user string) bool { return slices.ContainsFunc(namesOf(user), o.has) }
 
 func namesOf(user string) []Name {
 	names := []Name{{{commonName, []string{fold(user)}}}}
@@ -36,8 +39,8 @@ func namesOf(user string) []Name {
 	return names
 }
 
-// AddCertificate adds the subject of a certificate, and those that its file holds after later reloads.
-func (o *Own) AddCertificate(file string, c *Client) {
+// AddCertificate adds the subject of Lockstep's certificate in a file. If the file changes later, Reload adds the new subject too.
+func (o *OwnNames) AddCertificate(file string, c *Client) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.files == nil {
@@ -47,17 +50,18 @@ func (o *Own) AddCertificate(file string, c *Client) {
 	o.addSubjects(c)
 }
 
-func (o *Own) addSubjects(c *Client) {
+func (o *OwnNames) addSubjects(c *Client) {
 	for _, cert := range c.current.Load().Certificates {
 		o.addSubject(cert.Leaf)
 	}
 }
 
-// addSubject adds each common name by itself, because that may be all that a broker looks at.
-func (o *Own) addSubject(cert *x509.Certificate) {
+// addSubject adds a certificate's subject. It also adds each common name of the subject separately, because a broker may derive the
+// principal from the common name alone.
+func (o *OwnNames) addSubject(cert *x509.Certificate) {
 	subject, err := subjectOf(cert)
 	if err != nil {
-		return // no certificate with such a subject is ever issued
+		return // The subject needn't be stored, because the Issuer refuses any subject that is unreadable or empty.
 	}
 	names := []Name{subject}
 	for _, a := range subject {
@@ -68,32 +72,33 @@ func (o *Own) addSubject(cert *x509.Certificate) {
 	o.add("subject "+string(cert.RawSubject), names)
 }
 
-func (o *Own) add(key string, names []Name) {
+func (o *OwnNames) add(key string, names []Name) {
 	if o.names == nil {
 		o.names = map[string][]Name{}
 	}
 	o.names[key] = names
 }
 
-func (o *Own) has(subject Name) bool {
+func (o *OwnNames) has(subject Name) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, names := range o.names {
-		if slices.ContainsFunc(names, func(n Name) bool { return n.within(subject) }) {
+		if slices.ContainsFunc(names, func(n Name) bool { return n.isSubsetOf(subject) }) {
 			return true
 		}
 	}
 	return false
 }
 
-// What implements Reloader.
-func (*Own) What() string { return "Lockstep's own names" }
+// Description implements Reloader.
+func (*OwnNames) Description() string { return "Lockstep's own names" }
 
-// Broken implements Reloader.
-func (*Own) Broken() error { return nil }
+// LoadError implements Reloader.
+func (*OwnNames) LoadError() error { return nil }
 
-// Reload implements Reloader. It reports nothing, because the connections that use the files do.
-func (o *Own) Reload() (changed bool, err error) {
+// Reload implements Reloader. It adds the subjects of renewed certificates. It reports no changes or errors, because the TLS settings of
+// the connections that use the same files report them.
+func (o *OwnNames) Reload() (changed bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, c := range o.files {

@@ -2,17 +2,19 @@ package tlsconf
 
 import "crypto/tls"
 
-// Protection says how safe a secret is on a connection.
+// Protection is the security level of a connection to a broker: plaintext, TLS without verifying the broker's certificate, or TLS with
+// verification. It shows how safe it is to send a secret over the connection.
 type Protection int
 
-// These are the protections, the least first.
+// These are the security levels, from the weakest to the strongest.
 const (
 	Plaintext Protection = iota
 	Encrypted
 	Verified
 )
 
-// ProtectionOf judges the settings for a cluster, which are nil for plaintext.
+// ProtectionOf returns the security level of a connection to addr. The function settings returns the cluster's TLS settings, and is nil if
+// the cluster uses plaintext.
 func ProtectionOf(settings func(addr string) *tls.Config, addr string) Protection {
 	if settings == nil {
 		return Plaintext

@@ -18,7 +18,7 @@ func passwordFile(t *testing.T) string {
 }
 
 func TestStoresAskForTheirPasswords(t *testing.T) {
-	for _, c := range []Common{
+	for _, c := range []CommonOptions{
 		{CAFile: "testdata/truststore.p12"},
 		{CertFile: "testdata/keystore.jks", KeyFile: "testdata/keystore.jks"},
 		{CertFile: "testdata/openssl.p12", KeyFile: "testdata/openssl.p12"},
@@ -26,17 +26,17 @@ func TestStoresAskForTheirPasswords(t *testing.T) {
 		{CertFile: "testdata/second.pem", KeyFile: "testdata/pbes2.key"},
 		{CertFile: "testdata/second.pem", KeyFile: "testdata/traditional.key"},
 	} {
-		_, err := NewClient("test", ClientOptions{Common: c})
+		_, err := NewClient("test", ClientOptions{CommonOptions: c})
 		require.ErrorContains(t, err, "tls.password_file", c.KeyFile)
 
 		c.PasswordFile = passwordFile(t)
-		_, err = NewClient("test", ClientOptions{Common: c})
+		_, err = NewClient("test", ClientOptions{CommonOptions: c})
 		require.NoError(t, err, c.KeyFile)
 	}
 }
 
 func TestFilesInTheWrongPlace(t *testing.T) {
-	for want, c := range map[string]Common{
+	for want, c := range map[string]CommonOptions{
 		"name the keystore, not the truststore": {CertFile: "testdata/truststore.jks", KeyFile: "testdata/truststore.jks"},
 		"it holds no private key":               {CertFile: "testdata/app.pem", KeyFile: "testdata/app.pem"},
 		"does not match the certificate":        {CertFile: "testdata/app.pem", KeyFile: "testdata/second.key"},
@@ -44,7 +44,7 @@ func TestFilesInTheWrongPlace(t *testing.T) {
 		"keytool -importcert":                   {CAFile: "testdata/openssl-no-key.p12"},
 	} {
 		c.PasswordFile = passwordFile(t)
-		_, err := NewClient("test", ClientOptions{Common: c})
+		_, err := NewClient("test", ClientOptions{CommonOptions: c})
 		require.ErrorContains(t, err, want)
 	}
 }
@@ -53,14 +53,14 @@ func TestFilesInTheWrongPlace(t *testing.T) {
 func TestEachKeyOfAStoreIsOwn(t *testing.T) {
 	load := func(cert, key string) *Client {
 		c, err := NewClient("test", ClientOptions{
-			Common: Common{CertFile: "testdata/" + cert, KeyFile: "testdata/" + key, PasswordFile: passwordFile(t)},
+			CommonOptions: CommonOptions{CertFile: "testdata/" + cert, KeyFile: "testdata/" + key, PasswordFile: passwordFile(t)},
 		})
 		require.NoError(t, err)
 		return c
 	}
 	two := load("two-issuers.p12", "two-issuers.p12")
 	require.Equal(t, "CN=app or CN=second", two.Subject())
-	var own Own
+	var own OwnNames
 	own.AddCertificate("store", two)
 	for name, want := range map[string]bool{"app": true, "second": true, "broker": false} {
 		one := load(name+".pem", name+".key")
@@ -77,7 +77,7 @@ func TestEachKeyOfAStoreIsOwn(t *testing.T) {
 }
 
 func TestAnotherCommonNameIsNamed(t *testing.T) {
-	c, err := NewClient("test", ClientOptions{Common: Common{CertFile: "testdata/second.pem", KeyFile: "testdata/second.key"}})
+	c, err := NewClient("test", ClientOptions{CommonOptions: CommonOptions{CertFile: "testdata/second.pem", KeyFile: "testdata/second.key"}})
 	require.NoError(t, err)
 	err = verifyHost([][]*x509.Certificate{{leaf(c.current.Load())}}, "first")
 	require.ErrorAs(t, err, new(x509.HostnameError))

@@ -10,8 +10,9 @@ import (
 	"strings"
 )
 
-// A [Name] is for refusing, so it matches widely. The texts here are for letting in: two subjects have the same one only if they
-// have the same attributes in the same order. pkix.Name would not do, because it keeps only the last of two common names.
+// This file converts certificate subjects to canonical texts, which are compared to let a client in. Two subjects have the same text only
+// if they have the same attributes in the same order. In contrast, a [Name] is used to refuse clients, and so matches loosely. pkix.Name is
+// not suitable, because it keeps only the last of two common names.
 
 // Subject returns a certificate's subject in the notation of RFC 2253, or "" if it has none that can be read.
 func Subject(c *x509.Certificate) string {
@@ -34,28 +35,32 @@ func Subject(c *x509.Certificate) string {
 	return joinLevels(texts)
 }
 
-// ParseSubject returns what [Subject] does for a certificate whose subject somebody has typed, with or without "User:" in front.
+// ParseSubject parses a subject that a user has typed, with or without the prefix "User:". It returns the same text as [Subject] returns
+// for a certificate with that subject.
 func ParseSubject(text string) (string, error) {
 	levels, err := parseSubject(text)
 	if err != nil {
 		return "", err
 	}
-	return joinLevels(spell(levels, func(a typedAttribute) string { return attributeText(a.oid, a.value) })), nil
+	return joinLevels(formatLevels(levels, func(a enteredAttribute) string { return attributeText(a.oid, a.value) })), nil
 }
 
-// Principal returns the name that brokers without mapping rules give to a subject that [ParseSubject] accepts. They write the encoded
-// bytes of a rare attribute, and several attributes of one level in the certificate's order. A typed subject can't prove either, so
-// the name keeps what was typed, and is not certain.
+// Principal returns the principal name that a broker without mapping rules derives from a subject. The text must be one that [ParseSubject]
+// accepts.
+//
+// In two cases, the name depends on details of the certificate that the text doesn't show. Brokers write a rare attribute as its encoded
+// bytes, and they write several attributes of one level in the certificate's order. In these cases, the name follows the text, and certain
+// is false.
 func Principal(text string) (name string, certain bool) {
-	levels, _ := parseSubject(text) // without levels, the name is empty
+	levels, _ := parseSubject(text) // After an error there are no levels, so the name is empty.
 	certain = len(levels) > 0
-	spelled := spell(levels, func(a typedAttribute) string {
+	spelled := formatLevels(levels, func(a enteredAttribute) string {
 		if javaKeyword(a.oid) != "" {
 			return attributeText(a.oid, a.value)
 		}
-		certain = certain && a.oid == keywords["EMAILADDRESS"] // it has only one encoding
-		if a.digits != "" {
-			return a.oid + "=#" + strings.ToLower(a.digits)
+		certain = certain && a.oid == keywords["EMAILADDRESS"] // An email address has only one possible encoding.
+		if a.hexValue != "" {
+			return a.oid + "=#" + strings.ToLower(a.hexValue)
 		}
 		return attributeText(a.oid, a.value)
 	})
@@ -67,13 +72,13 @@ func Principal(text string) (name string, certain bool) {
 	return strings.Join(texts, ","), certain
 }
 
-// typedAttribute is an attribute of a subject that somebody has typed.
-type typedAttribute struct {
+// enteredAttribute is one attribute, such as CN=billing, of a certificate subject that a user has written as text in the configuration.
+type enteredAttribute struct {
 	oid, value string
-	digits     string // of the encoded value, if it was typed like that
+	hexValue   string // the hexadecimal digits of the encoded value, if the user wrote the value in that form
 }
 
-func spell(levels [][]typedAttribute, text func(typedAttribute) string) [][]string {
+func formatLevels(levels [][]enteredAttribute, text func(enteredAttribute) string) [][]string {
 	spelled := make([][]string, len(levels))
 	for i, set := range levels {
 		for _, a := range set {
@@ -83,8 +88,8 @@ func spell(levels [][]typedAttribute, text func(typedAttribute) string) [][]stri
 	return spelled
 }
 
-func parseSubject(text string) ([][]typedAttribute, error) {
-	var levels [][]typedAttribute
+func parseSubject(text string) ([][]enteredAttribute, error) {
+	var levels [][]enteredAttribute
 	for rest, goesOn := strings.TrimPrefix(strings.TrimLeft(text, " "), "User:"), false; rest != "" || levels == nil; {
 		m := attributeRE.FindStringSubmatch(rest)
 		if m == nil {
@@ -95,13 +100,14 @@ func parseSubject(text string) ([][]typedAttribute, error) {
 			return nil, fmt.Errorf("%q: %w", text, err)
 		}
 		plain := strings.TrimRight(m[3], " ")
-		if slashes := len(plain) - len(strings.TrimRight(plain, `\`)); slashes%2 == 1 { // that space was escaped
+		if slashes := len(plain) - len(strings.TrimRight(plain, `\`)); slashes%2 == 1 {
+			// The last trimmed space was escaped with a backslash, so it belongs to the value.
 			plain += " "
 		}
-		a := typedAttribute{oid: oid, value: unescape(m[2] + plain)}
+		a := enteredAttribute{oid: oid, value: unescape(m[2] + plain)}
 		if strings.HasPrefix(plain, "#") {
-			a.digits = plain[1:]
-			err := decodeValue(m[1], a.digits, &a.value)
+			a.hexValue = plain[1:]
+			err := decodeValue(m[1], a.hexValue, &a.value)
 			if err != nil {
 				return nil, fmt.Errorf("%q: %w", text, err)
 			}
@@ -124,8 +130,9 @@ func joinLevels(levels [][]string) string {
 	return strings.Join(texts, ",")
 }
 
-// attributeText writes an attribute as a broker does by default (X500Principal.getName). Java has no keyword for the rarer ones, and
-// writes the bytes of their values. Those are given their usual encoding here, so that equal texts are equal.
+// attributeText formats an attribute as a broker does by default (X500Principal.getName). For a rare attribute, Java has no keyword, and
+// writes the encoded bytes of the value. attributeText always uses the usual encoding for such a value, so that equal values give equal
+// texts.
 func attributeText(oid, value string) string {
 	keyword := javaKeyword(oid)
 	if keyword != "" {
@@ -146,7 +153,7 @@ func attributeText(oid, value string) string {
 	if oid == keywords["EMAILADDRESS"] {
 		tag = asn1.TagIA5String
 	}
-	der, _ := asn1.Marshal(asn1.RawValue{Tag: tag, Bytes: []byte(value)}) // any bytes can be
+	der, _ := asn1.Marshal(asn1.RawValue{Tag: tag, Bytes: []byte(value)}) // This can't fail, because any bytes can be marshalled.
 	return oid + "=#" + hex.EncodeToString(der)
 }
 

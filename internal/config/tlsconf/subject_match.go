@@ -16,18 +16,19 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Name is a set of attributes of a certificate's subject. It ignores their order, case, spacing and encoding, because
-// a broker's rules for principals may ignore those too.
+// Name is a set of attributes of a certificate's subject, such as CN=admin. It is used to recognise subjects that must be refused.
+// Comparisons ignore the attributes' order, case, spacing and encoding, because a broker's rules for principals may ignore those too.
 type Name []attribute
 
+// attribute is one attribute of a certificate's subject, such as the common name, with its value normalised for comparison.
 type attribute struct {
-	oid      string
-	readings []string // the texts that a broker may take the value for, folded
+	oid    string
+	values []string // each text that a broker may decode the value to, normalised by fold
 }
 
 const commonName = "2.5.4.3"
 
-// keywords are the attributes' names in RFC 4514, in Java and in OpenSSL.
+// keywords maps the names of attributes in RFC 4514, Java and OpenSSL to their object identifiers.
 var keywords = map[string]string{
 	"CN":           commonName,
 	"SN":           "2.5.4.4",
@@ -50,7 +51,7 @@ var keywords = map[string]string{
 	"EMAILADDRESS": "1.2.840.113549.1.9.1",
 }
 
-// fold returns the form in which values are compared.
+// fold normalises an attribute's value for comparison, so that case, spacing, invisible characters and Unicode variants make no difference.
 func fold(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsSpace(r) && unicode.In(r, unicode.Cc, unicode.Cf) {
@@ -58,12 +59,13 @@ func fold(s string) string {
 		}
 		return r
 	}, norm.NFKC.String(s))
-	// Folding alone keeps the dotless i apart from the I that Java makes of it.
+	// ToUpper is needed because Java converts the dotless i to I, while case folding alone treats the two letters as different.
 	return strings.Join(strings.Fields(cases.Fold().String(strings.ToUpper(s))), " ")
 }
 
-// readings returns a value as its type defines it, and as UTF-8, which is how Java 17 reads every type of string.
-func readings(v asn1.RawValue) []string {
+// possibleValues returns the texts that a broker may decode an ASN.1 string to. The string is decoded according to its type, and also as
+// UTF-8, because Java 17 decodes every type of string as UTF-8.
+func possibleValues(v asn1.RawValue) []string {
 	var runes []rune
 	switch v.Tag {
 	case asn1.TagBMPString:
@@ -82,7 +84,8 @@ func readings(v asn1.RawValue) []string {
 	return []string{fold(string(v.Bytes)), fold(string(runes))}
 }
 
-// attributeSET is one level of a subject. encoding/asn1 knows a set by the name of its type.
+// attributeSET is the ASN.1 form of one level (relative distinguished name) of a certificate's subject. The type's name must end in SET, so
+// that encoding/asn1 decodes it as a set.
 type attributeSET []struct {
 	Type  asn1.ObjectIdentifier
 	Value asn1.RawValue
@@ -95,7 +98,7 @@ func subjectOf(c *x509.Certificate) (Name, error) {
 	}
 	var n Name
 	for _, a := range slices.Concat(levels...) {
-		n = append(n, attribute{a.Type.String(), readings(a.Value)})
+		n = append(n, attribute{a.Type.String(), possibleValues(a.Value)})
 	}
 	if len(n) == 0 {
 		return nil, errors.New("the certificate has no subject")
@@ -103,11 +106,11 @@ func subjectOf(c *x509.Certificate) (Name, error) {
 	return n, nil
 }
 
-// within reports whether subject has all the attributes of n.
-func (n Name) within(subject Name) bool {
+// isSubsetOf reports whether subject has all the attributes of n.
+func (n Name) isSubsetOf(subject Name) bool {
 	for _, want := range n {
 		if !slices.ContainsFunc(subject, func(a attribute) bool {
-			return a.oid == want.oid && slices.ContainsFunc(a.readings, func(r string) bool { return slices.Contains(want.readings, r) })
+			return a.oid == want.oid && slices.ContainsFunc(a.values, func(r string) bool { return slices.Contains(want.values, r) })
 		}) {
 			return false
 		}
@@ -121,7 +124,8 @@ var (
 	oidRE       = regexp.MustCompile(`^(?:0|[1-9]\d*)(?:\.(?:0|[1-9]\d*))+$`)
 )
 
-// ParseName reads a name as Kafka's ACLs have it, with or without "User:" in front. Text without "=" is a common name.
+// ParseName parses a subject as it is written in Kafka's ACLs, with or without the prefix "User:". A text without "=" is treated as a
+// common name.
 func ParseName(text string) (Name, error) {
 	text = strings.TrimPrefix(strings.TrimSpace(text), "User:")
 	if !strings.Contains(text, "=") {
@@ -143,7 +147,7 @@ func ParseName(text string) (Name, error) {
 	return n, nil
 }
 
-// parseAttribute takes a value that is either quoted or plain (RFC 2253, 4).
+// parseAttribute parses one attribute of a subject. The value is given either in quoted or in plain (RFC 2253, section 4).
 func parseAttribute(keyword, quoted, plain string) (attribute, error) {
 	oid, err := oidOf(keyword)
 	a := attribute{oid: oid}
@@ -153,7 +157,7 @@ func parseAttribute(keyword, quoted, plain string) (attribute, error) {
 	if digits, ok := strings.CutPrefix(strings.TrimSpace(plain), "#"); ok {
 		var v asn1.RawValue
 		err = decodeValue(keyword, digits, &v)
-		a.readings = readings(v)
+		a.values = possibleValues(v)
 		return a, err
 	}
 	value := fold(unescape(quoted + plain))
@@ -162,7 +166,7 @@ func parseAttribute(keyword, quoted, plain string) (attribute, error) {
 		return a, fmt.Errorf("the value of %s is empty or has a *, which is no wildcard here: "+
 			"leave the attribute out to match every value, or write \\* for that sign", keyword)
 	}
-	a.readings = []string{value}
+	a.values = []string{value}
 	return a, nil
 }
 

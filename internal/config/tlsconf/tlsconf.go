@@ -1,6 +1,5 @@
-// Package tlsconf makes TLS settings from files, and makes them anew when the
-// files change: a Client for connections that Lockstep opens, a Server for those
-// that it accepts. files.go follows the files.
+// Package tlsconf builds TLS settings from files, and rebuilds them when the files change. A Client has the settings for connections that
+// Lockstep opens, and a Server has the settings for connections that Lockstep accepts. files.go detects changes of the files.
 package tlsconf
 
 import (
@@ -17,62 +16,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf/store"
 )
 
-// Common are the settings of both sides. Empty names: no such file.
-type Common struct {
-	CAFile       string // who signs the other side's certificates
-	CertFile     string // own certificate, with its chain
-	KeyFile      string
-	PasswordFile string   // one on each line, for the files above that are stores or encrypted
-	MinVersion   uint16   // 0: TLS 1.2
-	CipherSuites []uint16 // of TLS 1.2; empty: Go's choice
+// CommonOptions are the TLS options that apply both to connections that Lockstep opens and to connections that it accepts. An empty path
+// means that the file is not used.
+type CommonOptions struct {
+	CAFile   string // the certificate authorities that sign the peers' certificates
+	CertFile string // Lockstep's certificate, with its chain
+	KeyFile  string
+	// PasswordFile has the passwords of the files above, one on each line. Keystores and encrypted keys need them.
+	PasswordFile string
+	MinVersion   uint16   // 0 means TLS 1.2
+	CipherSuites []uint16 // the cipher suites for TLS 1.2; if empty, Go chooses them
 }
 
-// ClientOptions are settings of connections that Lockstep opens.
+// ClientOptions are the TLS options for connections that Lockstep opens to brokers.
 type ClientOptions struct {
-	Common
-	ServerName         string // name to ask for and to verify; "": the host dialled
+	CommonOptions
+	ServerName         string // the host name to send and to verify; if empty, the dialled host is used
 	SkipHostNameCheck  bool   // the chain is still verified
 	InsecureSkipVerify bool
-	// Own is Lockstep's own TLS at the cluster, if these settings are for clients. Its subject is refused.
+	// Own is set if these options are for connections on behalf of clients. It holds the TLS settings of Lockstep's own connections to the
+	// same cluster. A certificate with the same subject as Lockstep's own is rejected.
 	Own *Client
 }
 
-// ClientAuth is what a server wants of clients' certificates.
+// ClientAuth is a TLS listener's policy for client certificates: not requested, optional or required.
 type ClientAuth uint8
 
-// What a server wants.
+// These are the policies for client certificates.
 const (
-	NoClientCert       ClientAuth = iota // doesn't ask for one
-	OptionalClientCert                   // asks; one that is given must be valid
-	RequireClientCert                    // refuses clients without one
+	NoClientCert       ClientAuth = iota // no certificate is requested
+	OptionalClientCert                   // a certificate is optional, but must be valid if it is presented
+	RequireClientCert                    // clients without a certificate are refused
 )
 
-// ServerOptions are settings of connections that Lockstep accepts. CAFile signs
-// clients' certificates.
+// ServerOptions are the TLS options for connections that Lockstep accepts from clients. CAFile has the certificate authorities that sign
+// the clients' certificates.
 type ServerOptions struct {
-	Common
+	CommonOptions
 	ClientAuth ClientAuth
-	// Issuer, if it is set, decides which verified clients get in. A refusal in the handshake tells a client that its
-	// certificate is to blame.
+	// If Issuer is set, it decides during the handshake whether a client with a verified certificate is admitted. A refusal in the
+	// handshake shows the client that its certificate is the cause.
 	Issuer *Issuer
 }
 
-// base has what both sides share.
-func (c Common) base() *tls.Config {
+// base returns a tls.Config with the settings that clients and servers have in common.
+func (c CommonOptions) base() *tls.Config {
 	return &tls.Config{
 		MinVersion:   cmp.Or(c.MinVersion, tls.VersionTLS12),
 		CipherSuites: c.CipherSuites,
-		// Small records at the start of a connection help browsers only.
+		// Small TLS records at the start of a connection help only browsers.
 		DynamicRecordSizingDisabled: true,
 	}
 }
 
-// certificateFiles returns the files that certificates reads.
-func (c Common) certificateFiles() []file {
+// certificateFiles returns the files that are needed to load the certificate and its key.
+func (c CommonOptions) certificateFiles() []file {
 	return []file{{"cert_file", c.CertFile}, {"key_file", c.KeyFile}, {"password_file", c.PasswordFile}}
 }
 
-func (c Common) certificates(content contents) ([]tls.Certificate, error) {
+func (c CommonOptions) certificates(content fileContents) ([]tls.Certificate, error) {
 	if c.CertFile == "" {
 		return nil, nil
 	}
@@ -81,14 +83,14 @@ func (c Common) certificates(content contents) ([]tls.Certificate, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load %s: %w", c.CertFile, err)
 	}
-	pairs, err := store.Pairs(chains, content[c.KeyFile], passwords)
+	pairs, err := store.KeyPairs(chains, content[c.KeyFile], passwords)
 	if err != nil {
 		return nil, fmt.Errorf("load certificate %s with key %s: %w", c.CertFile, c.KeyFile, err)
 	}
 	return pairs, nil
 }
 
-func (c Common) authorities(content contents) (*x509.CertPool, error) {
+func (c CommonOptions) authorities(content fileContents) (*x509.CertPool, error) {
 	if c.CAFile == "" {
 		return nil, nil
 	}
@@ -103,22 +105,24 @@ func (c Common) authorities(content contents) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Client is TLS of connections that Lockstep opens to one cluster.
+// Client holds the TLS settings for the connections that Lockstep opens to one cluster. The settings are loaded from files, and can be
+// reloaded when the files change.
 type Client struct {
 	*files
 	o ClientOptions
 }
 
-// ErrOwnCertificate refuses a certificate for clients' connections that would give them Lockstep's rights.
+// ErrOwnCertificate means that the certificate for connections on behalf of clients has the same subject as Lockstep's own certificate. It
+// is rejected, because it would give the clients Lockstep's rights.
 var ErrOwnCertificate = errors.New("broker_certificate has the subject of Lockstep's own certificate at that cluster: " +
 	"its clients would have Lockstep's rights; give them one of another subject")
 
-// NewClient loads the files.
+// NewClient loads the files in the options, and returns the TLS settings for connections to a cluster.
 func NewClient(what string, o ClientOptions) (*Client, error) {
 	base := o.base()
 	base.ServerName = o.ServerName
-	certificate := &part{files: o.certificateFiles(), load: o.loadCertificate}
-	authorities := &part{files: []file{{"ca_file", o.CAFile}}, passwords: o.PasswordFile, load: o.loadAuthorities}
+	certificate := &fileGroup{files: o.certificateFiles(), load: o.loadCertificate}
+	authorities := &fileGroup{files: []file{{"ca_file", o.CAFile}}, passwords: o.PasswordFile, load: o.loadAuthorities}
 	f, err := newFiles(what, base, certificate, authorities)
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)
@@ -126,7 +130,7 @@ func NewClient(what string, o ClientOptions) (*Client, error) {
 	return &Client{f, o}, nil
 }
 
-func (o ClientOptions) loadCertificate(content contents) (setting, error) {
+func (o ClientOptions) loadCertificate(content fileContents) (applyFunc, error) {
 	certs, err := o.certificates(content)
 	if err != nil {
 		return nil, err
@@ -137,28 +141,28 @@ func (o ClientOptions) loadCertificate(content contents) (setting, error) {
 	return func(cfg *tls.Config) {
 		cfg.Certificates = certs
 		if len(certs) > 1 {
-			cfg.GetClientCertificate = chooseKey(o.CertFile, certs)
+			cfg.GetClientCertificate = keyChooser(o.CertFile, certs)
 		}
 	}, nil
 }
 
-func (o ClientOptions) loadAuthorities(content contents) (setting, error) {
+func (o ClientOptions) loadAuthorities(content fileContents) (applyFunc, error) {
 	pool, err := o.authorities(content)
 	return func(cfg *tls.Config) { cfg.RootCAs = pool }, err
 }
 
 // Config returns a copy of the settings as they are now, for a connection to addr (host:port).
 func (c *Client) Config(addr string) *tls.Config {
-	cfg := For(c.current.Load(), addr).Clone()
-	cfg.InsecureSkipVerify = true // verifyBroker takes the place of Go's check
+	cfg := WithServerName(c.current.Load(), addr).Clone()
+	cfg.InsecureSkipVerify = true // verifyBroker replaces Go's verification
 	if !c.o.InsecureSkipVerify {
 		cfg.VerifyConnection = verifyBroker(cfg.RootCAs, cfg.ServerName, c.o.SkipHostNameCheck)
 	}
 	return cfg
 }
 
-// For gives cfg the name of the host in addr, unless it has a name.
-func For(cfg *tls.Config, addr string) *tls.Config {
+// WithServerName returns cfg if its ServerName is set. Otherwise it returns a copy whose ServerName is the host in addr.
+func WithServerName(cfg *tls.Config, addr string) *tls.Config {
 	if cfg.ServerName != "" {
 		return cfg
 	}
@@ -171,7 +175,8 @@ func For(cfg *tls.Config, addr string) *tls.Config {
 	return cfg
 }
 
-// hasSubjectOf reports whether a broker may take c and one of some certificates for the same principal.
+// hasSubjectOf reports whether a certificate of c has the same subject as one of the given certificates. A broker may map both certificates
+// to the same principal.
 func (c *Client) hasSubjectOf(others []tls.Certificate) bool {
 	return slices.ContainsFunc(c.current.Load().Certificates, func(a tls.Certificate) bool {
 		return slices.ContainsFunc(others, func(b tls.Certificate) bool { return sameSubject(a, b) })
@@ -180,10 +185,10 @@ func (c *Client) hasSubjectOf(others []tls.Certificate) bool {
 
 func sameSubject(a, b tls.Certificate) bool { return bytes.Equal(a.Leaf.RawSubject, b.Leaf.RawSubject) }
 
-// Subject names the certificates that may be presented, "" for none.
+// Subject returns the subjects of the certificates that c may present, joined by "or". It returns "" if c has no certificate.
 func (c *Client) Subject() string { return Subjects(c.current.Load()) }
 
-// Subjects is [Client.Subject] for any settings.
+// Subjects is like [Client.Subject], but works on any tls.Config.
 func Subjects(cfg *tls.Config) string {
 	var subjects []string
 	for _, cert := range cfg.Certificates {
@@ -197,10 +202,11 @@ func Subjects(cfg *tls.Config) string {
 
 func leaf(cfg *tls.Config) *x509.Certificate { return cfg.Certificates[0].Leaf }
 
-// Server is TLS of connections that Lockstep accepts.
+// Server holds the TLS settings for the connections that one of Lockstep's listeners accepts. The settings are loaded from files, and can
+// be reloaded when the files change.
 type Server struct{ *files }
 
-// NewServer loads the files.
+// NewServer loads the files in the options, and returns the TLS settings for a listener.
 func NewServer(what string, o ServerOptions) (*Server, error) {
 	base := o.base()
 	base.VerifyConnection = verifyClient(o.Issuer)
@@ -210,12 +216,12 @@ func NewServer(what string, o ServerOptions) (*Server, error) {
 	case RequireClientCert:
 		base.ClientAuth = tls.RequireAndVerifyClientCert
 	}
-	certificate := &part{files: o.certificateFiles(), load: o.loadCertificate}
-	authorities := &part{
-		files:     []file{{"client_ca_file", o.CAFile}},
-		passwords: o.PasswordFile,
-		load:      o.loadAuthorities,
-		emptied:   trustNobody,
+	certificate := &fileGroup{files: o.certificateFiles(), load: o.loadCertificate}
+	authorities := &fileGroup{
+		files:        []file{{"client_ca_file", o.CAFile}},
+		passwords:    o.PasswordFile,
+		load:         o.loadAuthorities,
+		applyIfEmpty: trustNobody,
 	}
 	f, err := newFiles(what, base, certificate, authorities)
 	if err != nil {
@@ -224,7 +230,7 @@ func NewServer(what string, o ServerOptions) (*Server, error) {
 	return &Server{f}, nil
 }
 
-func (o ServerOptions) loadCertificate(content contents) (setting, error) {
+func (o ServerOptions) loadCertificate(content fileContents) (applyFunc, error) {
 	if o.CertFile == "" {
 		return nil, errors.New("a listener needs a certificate")
 	}
@@ -232,7 +238,7 @@ func (o ServerOptions) loadCertificate(content contents) (setting, error) {
 	return func(cfg *tls.Config) { cfg.Certificates = certs }, err
 }
 
-func (o ServerOptions) loadAuthorities(content contents) (setting, error) {
+func (o ServerOptions) loadAuthorities(content fileContents) (applyFunc, error) {
 	if o.ClientAuth != NoClientCert && o.CAFile == "" {
 		return nil, errors.New("clients' certificates can't be verified without a file of authorities")
 	}
@@ -240,15 +246,15 @@ func (o ServerOptions) loadAuthorities(content contents) (setting, error) {
 	return func(cfg *tls.Config) { cfg.ClientCAs = pool }, err
 }
 
-// trustNobody sets an empty pool, because nil would stand for the system's authorities.
+// trustNobody makes a listener reject every client certificate. It sets an empty pool, because a nil pool would mean the system's
+// certificate authorities.
 func trustNobody(cfg *tls.Config) { cfg.ClientCAs = x509.NewCertPool() }
 
-// Config are the settings now. Not to be changed. Each has session tickets of
-// its own: after a reload nobody gets in with a ticket of before.
+// Config returns the current settings, which the caller must not modify. After a reload, the new settings don't accept session tickets that
+// were issued before the reload.
 func (s *Server) Config() *tls.Config { return s.current.Load() }
 
-// CipherSuite finds a suite of TLS 1.2 by its standard name. Those that Go holds
-// for insecure are refused.
+// CipherSuite returns the id of a TLS 1.2 cipher suite, given its standard name. It rejects the suites that Go considers insecure.
 func CipherSuite(name string) (uint16, error) {
 	var all []string
 	for _, s := range tls.CipherSuites() {

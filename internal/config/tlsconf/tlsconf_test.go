@@ -67,11 +67,11 @@ func TestReload(t *testing.T) {
 	cert, key := ca.Files(t, dir, "server", "first", "a.test")
 	clientCert, clientKey := ca.Files(t, dir, "client", "client one")
 	server, err := tlsconf.NewServer("listener", tlsconf.ServerOptions{
-		Common: tlsconf.Common{CAFile: caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
+		CommonOptions: tlsconf.CommonOptions{CAFile: caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
 	})
 	require.NoError(t, err)
 	client, err := tlsconf.NewClient("destination", tlsconf.ClientOptions{
-		Common: tlsconf.Common{CAFile: caFile, CertFile: clientCert, KeyFile: clientKey},
+		CommonOptions: tlsconf.CommonOptions{CAFile: caFile, CertFile: clientCert, KeyFile: clientKey},
 	})
 	require.NoError(t, err)
 	names := func() (serverName, clientName string) {
@@ -141,7 +141,7 @@ func TestTicketsEndWithAReload(t *testing.T) {
 	tlstest.Write(t, caFile, ca.PEM)
 	cert, key := ca.Files(t, dir, "server", "server", "a.test")
 	server, err := tlsconf.NewServer("listener", tlsconf.ServerOptions{
-		Common: tlsconf.Common{CAFile: caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
+		CommonOptions: tlsconf.CommonOptions{CAFile: caFile, CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.RequireClientCert,
 	})
 	require.NoError(t, err)
 	client := &tls.Config{
@@ -165,11 +165,11 @@ func TestVersionsAndSuites(t *testing.T) {
 	cert, key := ca.Files(t, dir, "server", "server", "a.test")
 	suite, err := tlsconf.CipherSuite("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384")
 	require.NoError(t, err)
-	files := tlsconf.Common{CertFile: cert, KeyFile: key}
-	make := func(change func(*tlsconf.Common)) *tls.Config {
+	files := tlsconf.CommonOptions{CertFile: cert, KeyFile: key}
+	make := func(change func(*tlsconf.CommonOptions)) *tls.Config {
 		c := files
 		change(&c)
-		s, err := tlsconf.NewServer("listener", tlsconf.ServerOptions{Common: c})
+		s, err := tlsconf.NewServer("listener", tlsconf.ServerOptions{CommonOptions: c})
 		require.NoError(t, err)
 		return s.Config()
 	}
@@ -181,15 +181,15 @@ func TestVersionsAndSuites(t *testing.T) {
 		most   uint16
 		ok     bool
 	}{
-		{make(func(*tlsconf.Common) {}), tls.VersionTLS11, false},
-		{make(func(*tlsconf.Common) {}), tls.VersionTLS12, true},
-		{make(func(c *tlsconf.Common) { c.MinVersion = tls.VersionTLS13 }), tls.VersionTLS12, false},
-		{make(func(c *tlsconf.Common) { c.MinVersion = tls.VersionTLS13 }), tls.VersionTLS13, true},
+		{make(func(*tlsconf.CommonOptions) {}), tls.VersionTLS11, false},
+		{make(func(*tlsconf.CommonOptions) {}), tls.VersionTLS12, true},
+		{make(func(c *tlsconf.CommonOptions) { c.MinVersion = tls.VersionTLS13 }), tls.VersionTLS12, false},
+		{make(func(c *tlsconf.CommonOptions) { c.MinVersion = tls.VersionTLS13 }), tls.VersionTLS13, true},
 	} {
 		_, _, err := handshake(t, tc.server, client(tc.most))
 		require.Equal(t, tc.ok, err == nil, "%v", err)
 	}
-	s, _, err := handshake(t, make(func(c *tlsconf.Common) { c.CipherSuites = []uint16{suite} }), client(tls.VersionTLS12))
+	s, _, err := handshake(t, make(func(c *tlsconf.CommonOptions) { c.CipherSuites = []uint16{suite} }), client(tls.VersionTLS12))
 	require.NoError(t, err)
 	require.Equal(t, suite, s.CipherSuite)
 	for _, bad := range []string{"TLS_AES_128_GCM_SHA256", "TLS_RSA_WITH_RC4_128_SHA", "ECDHE-RSA-AES128-GCM-SHA256", ""} {
@@ -207,10 +207,10 @@ func TestFirstLoadMustSucceed(t *testing.T) {
 	tlstest.Write(t, empty, nil)
 	for _, o := range []tlsconf.ServerOptions{
 		{},
-		{Common: tlsconf.Common{CertFile: cert, KeyFile: otherKey}},
-		{Common: tlsconf.Common{CertFile: "nowhere", KeyFile: key}},
-		{Common: tlsconf.Common{CertFile: cert, KeyFile: key, CAFile: empty}},
-		{Common: tlsconf.Common{CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.OptionalClientCert},
+		{CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: otherKey}},
+		{CommonOptions: tlsconf.CommonOptions{CertFile: "nowhere", KeyFile: key}},
+		{CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: key, CAFile: empty}},
+		{CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: key}, ClientAuth: tlsconf.OptionalClientCert},
 	} {
 		_, err := tlsconf.NewServer("listener", o)
 		require.ErrorContains(t, err, "TLS of listener", o)
@@ -240,7 +240,7 @@ func TestWatch(t *testing.T) {
 	dir := t.TempDir()
 	ca := tlstest.NewCA(t)
 	cert, key := ca.Files(t, dir, "server", "server", "a.test")
-	s, err := tlsconf.NewServer("listener one", tlsconf.ServerOptions{Common: tlsconf.Common{CertFile: cert, KeyFile: key}})
+	s, err := tlsconf.NewServer("listener one", tlsconf.ServerOptions{CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: key}})
 	require.NoError(t, err)
 	was := s.Config()
 	var log lockedBuffer

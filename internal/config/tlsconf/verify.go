@@ -12,9 +12,10 @@ import (
 	"strings"
 )
 
-// verifyBroker returns the check of a broker's certificate that replaces Go's own, which knows no common names and
-// can't leave the name out. Go tells the name that was asked for, unless host is an address.
-func verifyBroker(roots *x509.CertPool, host string, anyHost bool) func(tls.ConnectionState) error {
+// verifyBroker returns a function that verifies a broker's certificate. It replaces Go's verification, which ignores common names and can't
+// skip only the check of the host name. The function checks the server name of the handshake. If Lockstep has dialled an IP address, Go
+// provides no server name, and host is checked instead.
+func verifyBroker(roots *x509.CertPool, host string, skipHostCheck bool) func(tls.ConnectionState) error {
 	return func(s tls.ConnectionState) error {
 		if len(s.PeerCertificates) == 0 {
 			return errors.New("tls: the other side has shown no certificate")
@@ -25,7 +26,7 @@ func verifyBroker(roots *x509.CertPool, host string, anyHost bool) func(tls.Conn
 			intermediates.AddCert(c)
 		}
 		chains, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
-		if err == nil && !anyHost {
+		if err == nil && !skipHostCheck {
 			err = verifyHost(chains, cmp.Or(s.ServerName, host))
 		}
 		if err != nil {
@@ -35,8 +36,9 @@ func verifyBroker(roots *x509.CertPool, host string, anyHost bool) func(tls.Conn
 	}
 }
 
-// verifyHost takes what Go takes, and what Java takes beyond that: the common name of a certificate without DNS names,
-// and a wildcard in any part of a name. An address counts only as an alternative name.
+// verifyHost checks that a certificate is valid for a host. It accepts everything that Go accepts, and two more cases that Java accepts:
+// the common name of a certificate without DNS names, and a wildcard in any part of a name. An IP address must be one of the certificate's
+// subject alternative names.
 func verifyHost(chains [][]*x509.Certificate, host string) error {
 	leaf := chains[0][0]
 	err := leaf.VerifyHostname(host)
@@ -48,20 +50,21 @@ func verifyHost(chains [][]*x509.Certificate, host string) error {
 		names = []string{leaf.Subject.CommonName}
 	}
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
-	if slices.ContainsFunc(names, func(name string) bool { return matches(name, host) }) {
-		if !slices.ContainsFunc(chains, func(chain []*x509.Certificate) bool { return mayName(chain, host) }) {
+	if slices.ContainsFunc(names, func(name string) bool { return matchesHost(name, host) }) {
+		if !slices.ContainsFunc(chains, func(chain []*x509.Certificate) bool { return constraintsAllow(chain, host) }) {
 			return x509.CertificateInvalidError{Cert: leaf, Reason: x509.CANotAuthorizedForThisName, Detail: host}
 		}
 		return nil
 	}
-	// Go's error would call a common name outdated, which is not the cause here.
+	// The error is built here, because Go's error would blame the use of a common name, which is not the cause.
 	shown := *leaf
 	shown.DNSNames = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "" })
 	return x509.HostnameError{Certificate: &shown, Host: host}
 }
 
-// matches reports whether a name in a certificate stands for a host. A wildcard spans no dot, and is not in the last part.
-func matches(name, host string) bool {
+// matchesHost reports whether a name in a certificate matches a host. A wildcard doesn't match a dot, and is not allowed in the last part
+// of the name.
+func matchesHost(name, host string) bool {
 	name = strings.ToLower(strings.TrimSuffix(name, "."))
 	if name == "" || strings.ContainsAny(name, `/\[?`) || strings.LastIndex(name, "*") > strings.LastIndex(name, ".") {
 		return false
@@ -70,16 +73,17 @@ func matches(name, host string) bool {
 	return ok
 }
 
-// mayName reports whether the name constraints of all authorities in a chain allow a host. Go applies them only to names that it
-// would accept itself, so an authority could otherwise evade them with a common name.
-func mayName(chain []*x509.Certificate, host string) bool {
+// constraintsAllow reports whether the name constraints of all certificate authorities in a chain allow a host. Go applies the constraints
+// only to the kinds of name that Go itself accepts. Without this check, an authority could evade its constraints by putting the host into
+// the common name.
+func constraintsAllow(chain []*x509.Certificate, host string) bool {
 	covers := func(domain string) bool {
 		domain = strings.ToLower(domain)
 		return domain == "" || host == domain || strings.HasSuffix(host, "."+strings.TrimPrefix(domain, "."))
 	}
 	return !slices.ContainsFunc(chain[1:], func(ca *x509.Certificate) bool {
 		if slices.ContainsFunc(ca.ExcludedDNSDomains, covers) {
-			// The authority excludes the host, so it forbids the name.
+			// The host is in one of the authority's excluded domains.
 			return true
 		}
 		// An authority that lists permitted domains forbids all others.
@@ -87,13 +91,14 @@ func mayName(chain []*x509.Certificate, host string) bool {
 	})
 }
 
-// verifyClient adds to Go's check of a client's chain. Go ignores a key's usage, and a broker doesn't.
+// verifyClient returns a function that runs after Go has verified a client's certificate chain. The function checks the key usage, which
+// brokers check and Go ignores. If issuer is not nil, the issuer must also admit the client.
 func verifyClient(issuer *Issuer) func(tls.ConnectionState) error {
 	return func(s tls.ConnectionState) error {
 		if len(s.VerifiedChains) == 0 {
 			return nil
 		}
-		// Java asks nothing more of a certificate that is trusted itself.
+		// Java doesn't check the key usage of a certificate that is itself in the truststore.
 		leaf := s.VerifiedChains[0][0]
 		trusted := len(s.VerifiedChains[0]) == 1
 		if !trusted && leaf.KeyUsage != 0 && leaf.KeyUsage&x509.KeyUsageDigitalSignature == 0 {
@@ -107,11 +112,12 @@ func verifyClient(issuer *Issuer) func(tls.ConnectionState) error {
 	}
 }
 
-// chooseKey returns the choice among a keystore's keys: the one whose issuer the broker names. If that leaves several
-// subjects, Java takes any of them. Lockstep refuses, because the subject is its user.
-func chooseKey(file string, keys []tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+// keyChooser returns a function that chooses which key of a keystore Lockstep presents to a broker. The function chooses a key whose issuer
+// the broker accepts. If keys with different subjects qualify, Java would use any of them. Lockstep fails instead, because the subject
+// determines Lockstep's principal.
+func keyChooser(file string, keys []tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	return func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		chosen := new(tls.Certificate) // none
+		chosen := new(tls.Certificate) // An empty certificate means that no certificate is presented.
 		for i, key := range keys {
 			switch {
 			case request.SupportsCertificate(&key) != nil:
@@ -119,7 +125,8 @@ func chooseKey(file string, keys []tls.Certificate) func(*tls.CertificateRequest
 				return nil, fmt.Errorf("the broker would take both %q and %q of %s: "+
 					"copy Lockstep's key into a store of its own with keytool -importkeystore -srcalias",
 					chosen.Leaf.Subject.String(), key.Leaf.Subject.String(), file)
-			case chosen.Leaf == nil || key.Leaf.NotAfter.After(chosen.Leaf.NotAfter): // a renewed one
+			case chosen.Leaf == nil || key.Leaf.NotAfter.After(chosen.Leaf.NotAfter):
+				// Of two certificates with the same subject, the one that expires later is chosen.
 				chosen = &keys[i]
 			}
 		}

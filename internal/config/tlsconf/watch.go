@@ -8,14 +8,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// Reloader is a Client or a Server.
+// Reloader is an object that is loaded from TLS files and can reload them when they change, such as the TLS settings of a listener or of
+// the connections to a cluster.
 type Reloader interface {
-	What() string
+	Description() string
 	Reload() (changed bool, err error)
-	Broken() error
+	LoadError() error
 }
 
-// Watch reloads all of them until ctx ends.
+// Watch calls Reload on each Reloader at the given interval, and logs changes and errors, until ctx ends.
 func Watch(ctx context.Context, every time.Duration, log *slog.Logger, all ...Reloader) {
 	if len(all) == 0 {
 		return
@@ -29,9 +30,9 @@ func Watch(ctx context.Context, every time.Duration, log *slog.Logger, all ...Re
 		for _, r := range all {
 			switch changed, err := r.Reload(); {
 			case err != nil:
-				log.Error("changed TLS files can't be loaded", "of", r.What(), "err", err)
+				log.Error("changed TLS files can't be loaded", "of", r.Description(), "err", err)
 			case changed:
-				log.Info("TLS files reloaded", "of", r.What())
+				log.Info("TLS files reloaded", "of", r.Description())
 			}
 		}
 	}

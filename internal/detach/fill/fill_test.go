@@ -116,7 +116,7 @@ func TestAdvanceKeepsToTheLimit(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, nil)
 		r.Limit = &ratelimit.Limiter{}
-		r.Limit.Set(ratelimit.Rates{Live: 100, All: 100}, time.Now())
+		r.Limit.Set(ratelimit.Rates{CaughtUp: 100, All: 100}, time.Now())
 		require.LessOrEqual(t, r.advance(10*recordsPerBatch, 300*time.Millisecond), int64(recordsPerBatch))
 	})
 }

@@ -179,12 +179,12 @@ func TestSharedAnswersAreAsFreshAsAsked(t *testing.T) {
 		assert.EqualValues(t, 3, r.asked.Load())
 
 		// A caller that gives up doesn't take the others with it.
-		require.NoError(t, s.requesting.Take(t.Context()))
+		require.NoError(t, s.requesting.Acquire(t.Context()))
 		all.Go(func() { _, _ = s.Topics(ctx, time.Now(), "b") })
 		synctest.Wait()
 		all.Go(func() { assert.True(t, exists(time.Now(), "b")) })
 		synctest.Wait()
-		s.requesting.End()
+		s.requesting.Release()
 		synctest.Wait()
 		cancel()
 		all.Wait()

@@ -19,7 +19,7 @@ import (
 // modified.
 type MetadataCache struct {
 	cl         *kgo.Client
-	requesting turn.Turn
+	requesting turn.Lock
 
 	mu      sync.Mutex
 	topics  map[string]*cachedTopic
@@ -58,9 +58,9 @@ func (s *MetadataCache) Topics(ctx context.Context, since time.Time, names ...st
 		return p, nil
 	}
 	r := s.join(names)
-	err := s.requesting.Take(ctx)
+	err := s.requesting.Acquire(ctx)
 	if err == nil {
-		defer s.requesting.End()
+		defer s.requesting.Release()
 		names = s.fillFromCache(p, since, names)
 		if len(names) == 0 {
 			return p, nil

@@ -146,7 +146,7 @@ func selfSigned(t *testing.T) (tls.Certificate, *x509.CertPool) {
 }
 
 func trusting(pool *x509.CertPool) func(string) *tls.Config {
-	return func(addr string) *tls.Config { return tlsconf.For(&tls.Config{RootCAs: pool}, addr) }
+	return func(addr string) *tls.Config { return tlsconf.WithServerName(&tls.Config{RootCAs: pool}, addr) }
 }
 
 func TestTLS(t *testing.T) {

@@ -30,7 +30,7 @@ type loginThrottle struct {
 	atOnce  int
 	timeout time.Duration
 	// queue orders the waiting logins. When a login ends, only the holder of queue is woken, instead of thousands of waiters.
-	queue turn.Turn
+	queue turn.Lock
 
 	mu                  sync.Mutex
 	open                map[*loginAttempt]time.Time // logins in progress, with their start times
@@ -100,10 +100,10 @@ func (l *loginThrottle) Authenticate(ctx context.Context, host string) (sasl.Ses
 
 // admit waits until another login may begin, and registers that login. During a back-off, it returns a [BackoffError] instead.
 func (l *loginThrottle) admit(ctx context.Context) (*loginAttempt, error) {
-	if err := l.queue.Take(ctx); err != nil {
+	if err := l.queue.Acquire(ctx); err != nil {
 		return nil, fmt.Errorf("wait for another login to end: %w", err)
 	}
-	defer l.queue.End()
+	defer l.queue.Release()
 	for {
 		l.mu.Lock()
 		now := time.Now()

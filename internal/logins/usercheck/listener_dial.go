@@ -46,7 +46,7 @@ type route struct {
 
 func (p *Checker) newRoute(listener int, side epoch.Side) (*route, error) {
 	l := &p.o.Config.Listeners[listener]
-	c := p.o.Config.Sides()[side]
+	c := p.o.Config.LoginClusters()[side]
 	w := &route{
 		Route: needs.Route{Swap: l.Swaps(c), Port: l.At[c.Name].Port, TLS: c.TLS.Enabled && !l.At[c.Name].Plaintext},
 		side:  side, listener: listener, bootstrap: c.Bootstrap, safe: !l.TLS.Enabled,
@@ -66,7 +66,7 @@ func (p *Checker) newRoute(listener int, side epoch.Side) (*route, error) {
 	if shown := files.Config(c.Bootstrap[0]).Certificates; len(shown) == 1 && shown[0].Leaf != nil {
 		w.Subject = tlsconf.Subject(shown[0].Leaf)
 	}
-	issuer, err := l.Issuer(&tlsconf.Own{})
+	issuer, err := l.Issuer(&tlsconf.OwnNames{})
 	if issuer == nil {
 		return w, err
 	}

@@ -52,7 +52,7 @@ type Checker struct {
 // New returns a Checker, without starting a goroutine. It returns nil if there is nothing to test: no listener swaps logins, and no
 // listener has its own broker port.
 func New(o Options) (*Checker, error) {
-	sides := o.Config.Sides()
+	sides := o.Config.LoginClusters()
 	if !slices.ContainsFunc(o.Config.Listeners, func(l config.Listener) bool {
 		return slices.ContainsFunc(sides[:], func(c config.Cluster) bool { return l.Swaps(c) || l.At[c.Name].Port != 0 })
 	}) {

@@ -22,7 +22,7 @@ type Files struct {
 	table  atomic.Pointer[Table]
 
 	// After Open, only the goroutine of Follow uses own, watcher and parsed.
-	own     [2]tlsconf.Own
+	own     [2]tlsconf.OwnNames
 	watcher watcher
 	parsed  map[string]parsedFile // by path
 
@@ -81,7 +81,7 @@ func (f *Files) paths() (paths []string) {
 func (f *Files) load() {
 	was := f.Table()
 	r := newTableBuilder(f.config, was, &f.own, &f.watcher)
-	for side, c := range f.config.Sides() {
+	for side, c := range f.config.LoginClusters() {
 		r.addMistake("", config.AddOwnLogin(&f.own[side], c.TLS, c.SASL))
 	}
 	f.parsed = r.readAll(f.paths(), f.parsed)

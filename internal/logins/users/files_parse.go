@@ -76,13 +76,13 @@ type tableBuilder struct {
 	*Table
 	config   *config.Config
 	previous *Table
-	own      *[2]tlsconf.Own
+	own      *[2]tlsconf.OwnNames
 	watcher  *watcher
 	logins   [2]map[identity]*User
 	mistakes map[string]error // the first mistake in each file, by path
 }
 
-func newTableBuilder(c *config.Config, was *Table, own *[2]tlsconf.Own, w *watcher) *tableBuilder {
+func newTableBuilder(c *config.Config, was *Table, own *[2]tlsconf.OwnNames, w *watcher) *tableBuilder {
 	return &tableBuilder{
 		Table:  &Table{byID: map[ID]*User{}, byPrincipal: [2]map[string]*User{{}, {}}, replaced: make(chan struct{})},
 		config: c, previous: cmp.Or(was, &Table{}), own: own, watcher: w, logins: [2]map[identity]*User{{}, {}}, mistakes: map[string]error{},
@@ -177,7 +177,7 @@ func (r *tableBuilder) previousUser(e fileEntry) *User {
 	id := e.id()
 	candidates := []*User{r.previous.Find(id)}
 	if id == (ID{}) {
-		for side, c := range r.config.Sides() {
+		for side, c := range r.config.LoginClusters() {
 			candidates = append(candidates, r.previous.byPrincipal[side][e.At[c.Name].Principal])
 		}
 	}
@@ -257,7 +257,7 @@ func (r *tableBuilder) add(u *User, e config.User, badSecret func(error)) (err e
 	if u.Username != "" {
 		badSecret(r.loadPasswords(u, e.Client.PasswordFile, was))
 	}
-	for side, c := range r.config.Sides() {
+	for side, c := range r.config.LoginClusters() {
 		if c.Name == "" {
 			continue
 		}

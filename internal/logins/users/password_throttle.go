@@ -28,7 +28,7 @@ type guessThrottle [4096]guessBucket
 // guessBucket is one token bucket of the [guessThrottle]. It limits the rate of wrong passwords for the pairs of client address and user
 // name that hash to it.
 type guessBucket struct {
-	turn         turn.Turn // turn guards the other fields, and admits the logins in the order of their arrival.
+	turn         turn.Lock // turn guards the other fields, and admits the logins in the order of their arrival.
 	refilledAt   time.Time // when the bucket will be full again after the guesses so far
 	recentHashes [4]uint64 // the hashes of the last wrong passwords, newest first
 }
@@ -45,11 +45,11 @@ type passwordCheck struct {
 // without waiting. key selects the bucket, and is a keyed hash of the client's address and user name.
 func (g *guessThrottle) check(ctx context.Context, key []byte, verify func() passwordCheck) error {
 	c := &g[int(binary.BigEndian.Uint16(key))%len(g)]
-	err := c.turn.Take(ctx)
+	err := c.turn.Acquire(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.turn.End()
+	defer c.turn.Release()
 	wait := time.Until(c.refilledAt.Add(-(freeGuesses - 1) * guessInterval))
 	if wait > 0 && !backoff.Sleep(ctx, wait) {
 		return ctx.Err()

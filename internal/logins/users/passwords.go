@@ -67,7 +67,7 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 				continue
 			case !utf8.ValidString(line), strings.ContainsAny(line, "\x00\ufffd"):
 				note(fmt.Errorf("is not UTF-8 in line %d: save it as UTF-8", i+1))
-			case strings.ContainsFunc(line, textfile.Invisible):
+			case strings.ContainsFunc(line, textfile.IsInvisible):
 				note(fmt.Errorf("has an invisible character in line %d, such as a zero-width space: type the password again", i+1))
 			case line[0] == '#':
 				hashed = i + 1

@@ -1,5 +1,5 @@
-// Package ratenote keeps a mirror's limit in bytes per second that a verb has set, and shares a limit out among the
-// instances.
+// Package ratenote stores in the ledger the limit in bytes per second that an operator's command has set for a mirror. It also divides a
+// mirror's limit among the instances.
 package ratenote
 
 import (
@@ -13,27 +13,30 @@ import (
 )
 
 var (
-	// limitNote holds the limit in bytes per second that a verb has set.
+	// limitNote holds the limit in bytes per second that a command has set.
 	limitNote = ledger.Declare[int64]("rate-limit", ledger.PerMirror, "b21f172")
-	// useNote holds an instance's use of the limit in bytes per second. Its id ends in the instance's lowest ledger partition.
-	useNote = ledger.Declare[use]("rate-use", ledger.PerMirror, "b21f172")
+	// usageNote holds an instance's use of the limit in bytes per second. The note's id ends in the number of the lowest ledger partition
+	// that the instance owns.
+	usageNote = ledger.Declare[usage]("rate-use", ledger.PerMirror, "b21f172")
 )
 
 const (
-	// useLife is for how long another instance's note counts.
-	useLife = 10 * time.Second
-	// tellEvery is how often an instance writes its note.
-	tellEvery = 2 * time.Second
+	// usageTTL is the age from which another instance's usage note in the ledger is ignored.
+	usageTTL = 10 * time.Second
+	// publishInterval is how often an instance writes its usage note to the ledger.
+	publishInterval = 2 * time.Second
 )
 
-// Writer stores notes, as a [ledger.Writer] does.
+// Writer is the part of [ledger.Writer] that this package needs to store rate limits and the instances' usage in the ledger.
 type Writer interface {
 	PutNotes(ctx context.Context, notes ...*ledger.Note) error
 }
 
-// Limit returns a mirror's limit, or 0 if it has none. One that a verb has set overrides the configured one.
+// Limit returns a mirror's limit in bytes per second, or 0 if the mirror has no limit. A limit that a command has set overrides the
+// configured limit.
 func Limit(v ledger.Notes, mirror string, configured int64) int64 {
-	if set, _ := limitNote.Get(v, mirror); set != nil { // mirroring must not stop for a limit that can't be read
+	if set, _ := limitNote.Get(v, mirror); set != nil {
+		// An unreadable ledger note is ignored, because it must not stop the mirroring.
 		return *set
 	}
 	return configured
@@ -47,74 +50,78 @@ func Set(ctx context.Context, w Writer, mirror string, limit *int64) error {
 	return w.PutNotes(ctx, limitNote.New(mirror, *limit))
 }
 
-// use is what an instance tells the others.
-type use struct {
-	At   time.Time `json:"at"`
-	Owns int       `json:"owns"`           // ledger partitions
-	Live int64     `json:"live"`           // bytes per second for partitions that are caught up
-	Held bool      `json:"held,omitempty"` // it would take more
+// usage is the ledger note in which an instance publishes how much of a mirror's rate limit it uses. The other instances compute their
+// shares of the limit from these notes.
+type usage struct {
+	At              time.Time `json:"at"`
+	OwnedPartitions int       `json:"owns"`           // the number of ledger partitions that the instance owns
+	CaughtUpRate    int64     `json:"live"`           // bytes per second for partitions that are caught up
+	Throttled       bool      `json:"held,omitempty"` // whether the limit has made the instance wait, so that it could use a larger share
 }
 
-// share returns the rates of one instance. All live traffic is served first, and the instances that would take more
-// get equal parts of the rest. An instance that is idle thus wastes nothing.
-func share(limit int64, own use, others []use) ratelimit.Rates {
-	spare := limit - own.Live
+// share computes this instance's share of a mirror's limit. The caught-up partitions of all instances are served first. The rest of the
+// limit is divided equally among the instances that are throttled, so an idle instance wastes none of the limit.
+func share(limit int64, own usage, others []usage) ratelimit.Rates {
+	spare := limit - own.CaughtUpRate
 	instances := int64(1)
 	wanting := int64(1)
-	owned := own.Owns
+	owned := own.OwnedPartitions
 	for _, u := range others {
-		spare -= u.Live
+		spare -= u.CaughtUpRate
 		instances++
-		owned += u.Owns
-		if u.Held {
+		owned += u.OwnedPartitions
+		if u.Throttled {
 			wanting++
 		}
 	}
-	if owned < ledger.Partitions { // an instance has not told its use yet
+	if owned < ledger.Partitions { // Some instance has not published its usage yet, so a share is reserved for that instance.
 		instances, wanting = instances+1, wanting+1
 	}
-	return ratelimit.Rates{Live: max(own.Live+spare/instances, limit/instances, 1), All: max(own.Live+spare/wanting, limit/100, 1)}
+	return ratelimit.Rates{CaughtUp: max(own.CaughtUpRate+spare/instances, limit/instances, 1), All: max(own.CaughtUpRate+spare/wanting, limit/100, 1)}
 }
 
-// Sharer keeps a limiter at this instance's share of a mirror's limit. All exported fields are required.
+// Sharer computes this instance's share of a mirror's limit in bytes per second, from the usage that all instances publish in the ledger.
+// It applies that share to the instance's rate limiter. All exported fields are required.
 type Sharer struct {
 	Mirror  string
 	View    ledger.Notes
 	Writer  Writer
 	Limiter *ratelimit.Limiter
 
-	own   use
-	bytes int64 // the limiter's live bytes at own.At
+	own           usage
+	caughtUpBytes int64 // the limiter's total for caught-up partitions at the time own.At
 }
 
-func (s *Sharer) id(home int32) string { return fmt.Sprintf("%s/%d", s.Mirror, home) }
+func (s *Sharer) noteID(ledgerPartition int32) string {
+	return fmt.Sprintf("%s/%d", s.Mirror, ledgerPartition)
+}
 
-// Limiting reports whether the last step has found a limit. The steps may cease while there is none.
+// Limiting reports whether the mirror had a limit at the last call of Step. The caller needn't call Step while the mirror has no limit.
 func (s *Sharer) Limiting() bool { return !s.own.At.IsZero() }
 
-// Step sets the limiter's rates, and tells the other instances of its use if that is due. owned is this instance's
-// ledger partitions. Call it at least once a second.
+// Step updates the limiter's rates, and publishes this instance's usage in the ledger if an update is due. The argument owned lists the
+// ledger partitions that this instance owns. Call Step at least once a second.
 func (s *Sharer) Step(ctx context.Context, now time.Time, configured int64, owned []int32) error {
 	limit := Limit(s.View, s.Mirror, configured)
 	if limit <= 0 {
 		s.Limiter.Set(ratelimit.Rates{}, now)
-		s.own = use{}
+		s.own = usage{}
 		return nil
 	}
-	due := now.Sub(s.own.At) >= tellEvery || s.own.Owns != len(owned)
+	due := now.Sub(s.own.At) >= publishInterval || s.own.OwnedPartitions != len(owned)
 	if due {
-		bytes, held := s.Limiter.Use()
-		next := use{At: now, Owns: len(owned), Held: s.own.At.IsZero() || held.After(s.own.At)}
+		bytes, lastThrottled := s.Limiter.Usage()
+		next := usage{At: now, OwnedPartitions: len(owned), Throttled: s.own.At.IsZero() || lastThrottled.After(s.own.At)}
 		if elapsed := now.Sub(s.own.At); !s.own.At.IsZero() && elapsed > 0 {
-			next.Live = int64(float64(bytes-s.bytes) / elapsed.Seconds())
+			next.CaughtUpRate = int64(float64(bytes-s.caughtUpBytes) / elapsed.Seconds())
 		}
 		s.own = next
-		s.bytes = bytes
+		s.caughtUpBytes = bytes
 	}
-	var others []use
-	for home := range int32(ledger.Partitions) {
-		// An instance whose note can't be read gets the share of one that has not told its use yet.
-		if u, _ := useNote.Shared(s.View, s.id(home)); u != nil && !slices.Contains(owned, home) && now.Sub(u.At) < useLife {
+	var others []usage
+	for ledgerPartition := range int32(ledger.Partitions) {
+		// If an instance's usage note can't be read, the instance is treated as if it had not published its usage yet.
+		if u, _ := usageNote.Shared(s.View, s.noteID(ledgerPartition)); u != nil && !slices.Contains(owned, ledgerPartition) && now.Sub(u.At) < usageTTL {
 			others = append(others, *u)
 		}
 	}
@@ -122,7 +129,7 @@ func (s *Sharer) Step(ctx context.Context, now time.Time, configured int64, owne
 	if !due || len(owned) == 0 || len(owned) == ledger.Partitions {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, tellEvery)
+	ctx, cancel := context.WithTimeout(ctx, publishInterval)
 	defer cancel()
-	return s.Writer.PutNotes(ctx, useNote.New(s.id(slices.Min(owned)), s.own))
+	return s.Writer.PutNotes(ctx, usageNote.New(s.noteID(slices.Min(owned)), s.own))
 }

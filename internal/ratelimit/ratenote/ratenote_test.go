@@ -77,7 +77,7 @@ func TestInstancesHoldToTheLimitTogether(t *testing.T) {
 				waiting[i] += int(load.live * mb / 50)
 				p := readers[i].Permit(now, load.backlog, 16<<20)
 				var live, backlog int
-				if p.Live {
+				if p.CaughtUp {
 					live = min(waiting[i], int(p.MaxBytes))
 				}
 				if p.Backlog && load.backlog {

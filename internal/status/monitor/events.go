@@ -77,7 +77,7 @@ func (m *Monitor) events() (events []Event, version int) {
 
 // repeats reports whether e and o describe the same event, and were only detected separately.
 func (e Event) repeats(o Event) bool {
-	return o.Text == e.Text && o.Mirror == e.Mirror && o.At.Sub(e.At).Abs() < timing.ReportLife
+	return o.Text == e.Text && o.Mirror == e.Mirror && o.At.Sub(e.At).Abs() < timing.ReportTTL
 }
 
 // add adds an event to the list. p is the partition that the event concerns, or nil if there is none.

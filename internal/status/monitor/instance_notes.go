@@ -108,7 +108,7 @@ func (o *publisher) publish(ctx context.Context, l *snapshot, shared bool) {
 			notes = slices.Concat(notes, staleNoteTombstones(l), m.refusalTombstones(l.now))
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, timing.ReportLife/2)
+	ctx, cancel := context.WithTimeout(ctx, timing.ReportTTL/2)
 	defer cancel()
 	if err := m.o.Writer.PutNotes(ctx, notes...); err != nil {
 		m.o.Logger.Debug("this instance's report is not stored", "err", err)

@@ -180,7 +180,7 @@ func (m *Monitor) ownTables() *Tables {
 	all := map[string]*tableDetails{m.o.ID: m.ownDetails(l)}
 	for _, r := range l.others {
 		// If an instance's details are missing or unreadable, its figures show as unknown.
-		if d, _ := detailsNote.Shared(m.o.View, r.Instance); d != nil && l.now.Sub(r.At) <= timing.ReportLife {
+		if d, _ := detailsNote.Shared(m.o.View, r.Instance); d != nil && l.now.Sub(r.At) <= timing.ReportTTL {
 			all[r.Instance] = d
 			t.AgeSeconds = max(t.AgeSeconds, verdict.Age(d.At, l.now))
 		}

@@ -51,7 +51,7 @@ func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFa
 	}
 	// Wait before warning. A switch's failover commands are in other ledger partitions than the switch's state, so this instance may read
 	// the commands later.
-	if m.unwritable.observe(p.Topic, progressPoint{command: view.ClientLocation(c.Name).Attempt}, now) >= timing.ReportLife {
+	if m.unwritable.observe(p.Topic, progressPoint{command: view.ClientLocation(c.Name).Attempt}, now) >= timing.ReportTTL {
 		c.Findings.Add("topic", p.Topic, verdict.Unwritable(p.Topic, c, inWaves))
 	}
 }

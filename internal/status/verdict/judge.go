@@ -35,12 +35,12 @@ type Facts struct {
 // Judge returns the verdict.
 func Judge(f *Facts) *Result {
 	res := &Result{At: f.Now.UTC(), Mirrors: []Mirror{}}
-	if !f.LedgerFresh || f.LedgerGone || f.Now.Sub(f.LedgerRead) > timing.ReportLife {
+	if !f.LedgerFresh || f.LedgerGone || f.Now.Sub(f.LedgerRead) > timing.ReportTTL {
 		return withoutLedger(res, f)
 	}
 	general := slices.Clone(f.Findings)
 	for _, r := range byInstance(f.Reports) {
-		if f.Now.Sub(r.At) <= timing.ReportLife {
+		if f.Now.Sub(r.At) <= timing.ReportTTL {
 			for _, x := range r.Findings {
 				general.join(x)
 			}
@@ -92,7 +92,7 @@ func withoutLedger(res *Result, f *Facts) *Result {
 	if !f.LedgerRead.IsZero() {
 		title = "destination unreachable for " + Duration(Age(f.LedgerRead, f.Now))
 	}
-	if f.Now.Sub(f.LedgerRead) <= timing.ReportLife {
+	if f.Now.Sub(f.LedgerRead) <= timing.ReportTTL {
 		title = "destination takes no writes to the ledger"
 	}
 	if f.LedgerGone {
@@ -164,7 +164,7 @@ func sumShares(c *LedgerCounts, reports []*Report, now time.Time) *mirrorTotals 
 	}
 	for _, r := range byInstance(reports) {
 		s := r.Shares[c.Name]
-		if now.Sub(r.At) <= timing.ReportLife {
+		if now.Sub(r.At) <= timing.ReportTTL {
 			j.sourceError = cmp.Or(j.sourceError, s.Away)
 			j.sourceAlive = j.sourceAlive || s.Alive
 			j.empty = j.empty || s.Empty
@@ -189,7 +189,7 @@ func (j *mirrorTotals) add(r *Report, s *Share, owns int, now time.Time) {
 		Safe: earliest(j.groups.Safe, s.Groups.Safe),
 		Why:  cmp.Or(j.groups.Why, s.Groups.Why),
 	}
-	if now.Sub(r.At) > timing.ReportLife {
+	if now.Sub(r.At) > timing.ReportTTL {
 		j.safe = earliest(j.safe, s.Stored)
 		j.AtLeast = true
 		j.BytesPerSecond = -1
@@ -202,7 +202,7 @@ func (j *mirrorTotals) add(r *Report, s *Share, owns int, now time.Time) {
 		return
 	}
 	if r.At.Before(now) { // the instance may have been killed since its report, and lost the records in its memory
-		j.safe = earliest(j.safe, latest(s.Stored, s.Safe.Add(-timing.InMemory)))
+		j.safe = earliest(j.safe, latest(s.Stored, s.Safe.Add(-timing.MaxUnspooledTime)))
 	}
 	j.safe = earliest(j.safe, s.Safe)
 	j.AtLeast = j.AtLeast || s.Uncounted > 0

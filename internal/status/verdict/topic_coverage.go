@@ -71,7 +71,7 @@ func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	joined := newestCoverage(reports, mirror)
 	for _, r := range byInstance(reports) {
 		c := r.Shares[mirror].Coverage
-		if c.Uncopied == 0 || now.Sub(r.At) > timing.ReportLife {
+		if c.Uncopied == 0 || now.Sub(r.At) > timing.ReportTTL {
 			continue
 		}
 		if joined.Uncopied == 0 || c.Since.Before(joined.Since) {

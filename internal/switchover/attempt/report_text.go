@@ -48,7 +48,7 @@ func (a *switchFailover) result(failed error) failoverResult {
 	default:
 		stop += " at the last record."
 	}
-	if a.writableAfter > timing.ArrivalWait {
+	if a.writableAfter > timing.FailoverWait {
 		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.writableAfter.Round(100*time.Millisecond))
 	}
 	got.Data = stop + assurance + rest

@@ -60,7 +60,7 @@ type Cluster struct {
 // Detector finds producers that bypass the fronts and write directly to the brokers. It keeps log ends and record counts from one check to
 // the next, to measure the growth of topics. The zero value is ready for use, and is safe for concurrent use.
 type Detector struct {
-	checking turn.Turn
+	checking turn.Lock
 	baseline *baseline
 	found    map[string]time.Time // for each topic, when a producer that bypasses the fronts was last found
 	last     switchover.Gate
@@ -103,11 +103,11 @@ func (c *comparison) addInconclusive(reason string, topics ...string) {
 // Gate looks for producers that bypass the fronts. If the previous check found nothing and is younger than reuse, Gate returns that result
 // again.
 func (w *Detector) Gate(ctx context.Context, c Cluster, reuse time.Duration) switchover.Gate {
-	err := w.checking.Take(ctx)
+	err := w.checking.Acquire(ctx)
 	if err != nil {
 		return unknownGate(err)
 	}
-	defer w.checking.End()
+	defer w.checking.Release()
 	if w.last.Level == switchover.OK && time.Since(w.lastAt) < reuse {
 		return w.last
 	}

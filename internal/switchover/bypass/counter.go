@@ -81,7 +81,7 @@ type Counter struct {
 	h          *switchover.ClusterPart
 	countLocal func(context.Context, epoch.Side) (ledger.Passed, error)
 
-	querying turn.Turn // keeps the queries in order
+	querying turn.Lock // keeps the queries in order
 	last     ledger.QueryID
 }
 
@@ -142,11 +142,11 @@ func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Count
 }
 
 func (c *Counter) sendQuery(ctx context.Context, side epoch.Side) (ledger.QueryID, error) {
-	err := c.querying.Take(ctx)
+	err := c.querying.Acquire(ctx)
 	if err != nil {
 		return ledger.QueryID{}, err
 	}
-	defer c.querying.End()
+	defer c.querying.Release()
 	c.last.Number++
 	return c.last, c.h.Writer.PutNotes(ctx, ledger.PassedQuery{Instance: c.h.ID, Query: c.last}.Note(side))
 }

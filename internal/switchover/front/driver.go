@@ -119,7 +119,7 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 // usedLately reports whether cluster c has had clients recently. If not, a front that can't read the other cluster's ledger stays shut,
 // because it may have missed a failover and would send the clients back to old data (W24). st is the switch's state in c's own ledger.
 func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch) bool {
-	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.InUseFor }
+	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.RecentUseLimit }
 	switch {
 	case recent(worked):
 		return true // This front has recently passed clients to the cluster, and could read its ledger then.
@@ -207,7 +207,7 @@ func (d *driver) apply(ctx context.Context, c sites.Decision) {
 	d.wake()
 
 	d.warnIfShut(ctx, d.mirror, c)
-	for ; keepsRestartFile; keepsRestartFile = backoff.Sleep(ctx, timing.ProofRenewal) {
+	for ; keepsRestartFile; keepsRestartFile = backoff.Sleep(ctx, timing.RestartFileRenewal) {
 		d.renewIfNoSiblingMoved(ctx, d.mirror, c.Raise)
 	}
 }

@@ -40,7 +40,7 @@ func (oneLedger) splitOffWave(ctx context.Context, h *routing.Service, wave, mir
 }
 
 // ledgerWait is how long a front waits for a ledger to be read before it decides without that ledger.
-const ledgerWait = timing.ProofRenewal
+const ledgerWait = timing.RestartFileRenewal
 
 func (s *Service) sourceOverride(mirror string) *int32 {
 	found, _ := s.sourceOverrides.Load(mirror)
@@ -69,7 +69,7 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 		soon, cancel := context.WithTimeout(ctx, ledgerWait)
 		err := s.second.View.WaitReady(soon)
 		cancel()
-		if err == nil || s.restartFileLock.Take(ctx) != nil {
+		if err == nil || s.restartFileLock.Acquire(ctx) != nil {
 			return
 		}
 		for mirror := range s.second.AllFronts() {
@@ -88,7 +88,7 @@ func (r oneLedger) doWithoutLedger(ctx context.Context) {
 					"mirror", mirror, "command", s.second.SwitchCommand(mirror, sites.First).With("--lost").String())
 			}
 		}
-		s.restartFileLock.End()
+		s.restartFileLock.Release()
 	}
 }
 

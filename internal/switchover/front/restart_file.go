@@ -24,7 +24,7 @@ import (
 // deregisters.
 //
 // `lockstep forget` also ends a registration, once the operator has made sure that the instance has ended. So the file is valid only for a
-// process that starts within [timing.ProofLife] after the previous process.
+// process that starts within [timing.RestartFileTTL] after the previous process.
 
 // restartFile is the content of a local file which records that a mirror's clients are on the source. The file lets a restarted instance
 // open its front while the ledger can't be read.
@@ -73,10 +73,10 @@ func (d *driver) removeOutdatedFiles(ctx context.Context, c sites.Decision) (kee
 // renewIfNoSiblingMoved renews a front's restart file, unless another mirror or wave has left the same source, or is about to. The front
 // then needs the ledger to know which topics and groups have moved.
 func (s *Service) renewIfNoSiblingMoved(ctx context.Context, mirror string, raise int32) {
-	if s.restartFileLock.Take(ctx) != nil {
+	if s.restartFileLock.Acquire(ctx) != nil {
 		return
 	}
-	defer s.restartFileLock.End()
+	defer s.restartFileLock.Release()
 	if s.second.SiblingsIdle(mirror) {
 		s.writeRestartFile(mirror, raise)
 	}
@@ -85,10 +85,10 @@ func (s *Service) renewIfNoSiblingMoved(ctx context.Context, mirror string, rais
 // removeRestartFiles removes the restart files that a mirror's new switch state has made invalid. keepOwn means that the state doesn't
 // invalidate the mirror's own file.
 func (s *Service) removeRestartFiles(ctx context.Context, mirror string, keepOwn bool) (err error) {
-	if err := s.restartFileLock.Take(ctx); err != nil {
+	if err := s.restartFileLock.Acquire(ctx); err != nil {
 		return err
 	}
-	defer s.restartFileLock.End()
+	defer s.restartFileLock.Release()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
 		// Siblings are the other mirrors and waves of the same source. SiblingsIdle is false once a sibling of name leaves the source. The
 		// front of name must then refuse the topics and groups that have moved, and only the ledger lists them.
@@ -121,7 +121,7 @@ func (s *Service) readRestartFile(mirror string) (p restartFile, ok bool) {
 		return p, false
 	}
 	age := time.Since(p.At)
-	return p, age >= 0 && age < timing.ProofLife
+	return p, age >= 0 && age < timing.RestartFileTTL
 }
 
 // removeRestartFile removes a mirror's restart file. It returns nil only when the removal is durable.

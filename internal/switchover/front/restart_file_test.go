@@ -38,7 +38,7 @@ func TestProofHoldsForTheSameInstanceSoonAfter(t *testing.T) {
 	require.EqualValues(t, 7, p.Raise)
 	require.False(t, proven(process("two")))
 
-	for _, age := range []time.Duration{timing.ProofLife, -time.Hour} {
+	for _, age := range []time.Duration{timing.RestartFileTTL, -time.Hour} {
 		text, err := json.Marshal(restartFile{At: time.Now().Add(-age)})
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(one.restartFilePath(testMirror), text, 0o600))

@@ -63,7 +63,7 @@ type Service struct {
 	allNames        atomic.Pointer[[]string]
 	ledgerWasRead   bool      // the second cluster's ledger had been read at the last updateDrivers
 	sourceOverrides sync.Map  // maps a mirror's name to its [sites.Facts].SourceOverride
-	restartFileLock turn.Turn // serialises the changes of the restart files
+	restartFileLock turn.Lock // serialises the changes of the restart files
 }
 
 func newService(halves [2]*routing.Service, o Options, under func(*Service) rules) *Service {

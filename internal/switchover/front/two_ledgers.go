@@ -52,7 +52,7 @@ func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
 // splitOffWave gives a new wave a switch state of its own. It first waits for the other cluster's ledger. Otherwise an instance that has
 // just started could treat a wave as new although the wave has already moved.
 func (twoLedgers) splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error {
-	brief, cancel := context.WithTimeout(ctx, timing.UnheardAfter)
+	brief, cancel := context.WithTimeout(ctx, timing.LedgerSilentAfter)
 	// a timeout is ignored, so that a wave can be added while the other site is down
 	_ = h.Halves[h.Cluster.Other()].View.WaitReady(brief)
 	cancel()
@@ -94,7 +94,7 @@ func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 		}
 
 		// This note shows a front that can't read the other ledger that this cluster has been in use recently (W24).
-		if e := d.applied.Load(); e.serves(c) && e.Step == epoch.SwitchSettled && time.Since(d.lastServed(c)) > timing.ServedEvery {
+		if e := d.applied.Load(); e.serves(c) && e.Step == epoch.SwitchSettled && time.Since(d.lastServed(c)) > timing.InUseNoteInterval {
 			try, cancel := context.WithTimeout(ctx, time.Second)
 			_ = d.Halves[c].Writer.PutNotes(try, servedNote.New(d.Whole, time.Now().UTC())) // the next round tries again
 			cancel()

@@ -126,7 +126,7 @@ const grantConfigs = "grant Lockstep's user DescribeConfigs on the destination c
 func (s *checker) checkPorts(_ context.Context, f *findings) {
 	f.okText = "every broker of both clusters has an address at this instance's fronts"
 	for i, l := range s.Listeners {
-		if l.Cutover != s.Config.Whole() || l.SNI != (config.SNI{}) {
+		if l.FrontMirror != s.Config.MirrorName() || l.SNI != (config.SNI{}) {
 			continue
 		}
 		for _, c := range []*cluster{s.dst, s.src} {

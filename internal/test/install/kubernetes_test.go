@@ -303,7 +303,7 @@ func TestChartAtTwoSites(t *testing.T) {
 	require.NoError(t, yaml.Unmarshal([]byte(render("primary", "configmap")), &file))
 	c, err := config.Parse([]byte(file.Data["lockstep.yaml"]))
 	require.NoError(t, err)
-	require.True(t, c.Paired())
+	require.True(t, c.TwoWay())
 	require.Equal(t, "0.0.0.0:9645", c.Admin.HealthAddress)
 	require.Equal(t, render("primary", "configmap"), render("standby", "configmap"))
 	for _, site := range []string{"primary", "standby"} {

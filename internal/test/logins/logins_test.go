@@ -82,7 +82,7 @@ func translate(t *testing.T, files ...string) (config.Source, error) {
 	for name, content := range c.Secrets {
 		require.NoError(t, os.WriteFile(dir+name, content, 0o600))
 	}
-	return c.With(dir), nil
+	return c.LoginWithSecretsAt(dir), nil
 }
 
 func shake(t *testing.T, port int, side func(net.Conn, *tls.Config) *tls.Conn, cfg *tls.Config) error {

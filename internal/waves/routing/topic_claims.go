@@ -37,7 +37,7 @@ const (
 	rivalWait = time.Second
 	// claimCacheTime is how long an instance reuses the result of a claim to a topic's name. Clients request a missing topic several times
 	// a second.
-	claimCacheTime = timing.ClaimLife / 8
+	claimCacheTime = timing.TopicReservationTTL / 8
 )
 
 var errContested = errors.New("a client on the other cluster has just asked for a topic of that name")
@@ -329,7 +329,7 @@ func (w *usagePublisher) expireClaims(ctx context.Context) error {
 	var over []*ledger.Note
 	for _, n := range slices.Concat(wavenote.Claims(s.View, epoch.SideSource), wavenote.Claims(s.View, epoch.SideDestination)) {
 		seen[n.ID] = cmp.Or(w.claims[n.ID], time.Now())
-		if time.Since(seen[n.ID]) >= timing.ClaimLife {
+		if time.Since(seen[n.ID]) >= timing.TopicReservationTTL {
 			over = append(over, n.Tombstone())
 		}
 	}

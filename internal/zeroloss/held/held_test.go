@@ -98,9 +98,9 @@ func TestWritesToAPartitionThatStandsStillAreRefusedBeforeTheAppend(t *testing.T
 			Topic:      "t",
 			Partitions: []kmsg.ProduceRequestTopicPartition{{Records: []byte("waits")}, {Partition: 1, Records: []byte("goes on")}},
 		}}}
-		body, _ := Refuse(&marks{lag: timing.StandsAfter - 1}, version, q.AppendTo(nil))
+		body, _ := Refuse(&marks{lag: timing.RefuseWritesLag - 1}, version, q.AppendTo(nil))
 		require.Nil(t, body, "a broker still counts such a follower as in sync")
-		body, edit := Refuse(&marks{lag: timing.StandsAfter}, version, q.AppendTo(nil))
+		body, edit := Refuse(&marks{lag: timing.RefuseWritesLag}, version, q.AppendTo(nil))
 		require.NotContains(t, string(body), "waits")
 		require.Contains(t, string(body), "goes on")
 		for from, to := range map[*kerr.Error]*kerr.Error{

@@ -86,9 +86,9 @@ func Refuse(g zeroloss.ReleasePolicy, version int16, body []byte) ([]byte, moved
 	for _, t := range q.Topics {
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
-			stalled := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.StandsAfter
-			// A partition is stalled if its copy has made no progress for StandsAfter. It then accepts only the retry of a batch that the
-			// broker has already appended. If the request contains a refused partition a second time, those records are removed too,
+			stalled := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.RefuseWritesLag
+			// A partition is stalled if its copy has made no progress for RefuseWritesLag. It then accepts only the retry of a batch that
+			// the broker has already appended. If the request contains a refused partition a second time, those records are removed too,
 			// because the client gets an error for the partition.
 			if refused[at] || (stalled && !alreadyAppended(g, hashOf(version, t.Topic, t.TopicID), p)) {
 				t.Partitions[i].Records = []byte{}

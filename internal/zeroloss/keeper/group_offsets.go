@@ -43,10 +43,10 @@ func (k *Keeper) syncedAtFailover(key partkey.Key, claim int64) bool {
 // Each wave calls raiseOffsets before its clients can commit offsets. Once a call has succeeded for the failover that claim identifies,
 // later calls change nothing.
 func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zeroloss.GroupOffset) {
-	if k.raising.Take(ctx) != nil {
+	if k.raising.Acquire(ctx) != nil {
 		return
 	}
-	defer k.raising.End()
+	defer k.raising.Release()
 	if k.raisedClaim == claim {
 		return
 	}

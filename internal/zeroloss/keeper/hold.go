@@ -202,7 +202,7 @@ func (k *Keeper) sweepWaits() (keys []partkey.Key, mayLift bool) {
 				w.compareRequest = k.compareRequestsAt
 				k.compareRequests[key] = true
 			}
-			if time.Since(w.since) >= timing.StalledAfter {
+			if time.Since(w.since) >= timing.AutoLiftAfter {
 				keys = append(keys, key)
 			}
 		}

@@ -89,7 +89,7 @@ type Keeper struct {
 	unreadableSince atomic.Pointer[time.Time] // since when the journal can't be read, or nil
 	readableAgainAt atomic.Pointer[time.Time] // when the journal last became readable again, or nil
 	compareWake     chan struct{}
-	raising         turn.Turn
+	raising         turn.Lock
 	raisedClaim     int64 // identifies the failover for which raiseOffsets has succeeded; guarded by raising
 
 	mu                sync.Mutex       // mu may be locked inside journal.Read, but journal.Read must not be called while mu is locked.

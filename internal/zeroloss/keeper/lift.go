@@ -214,7 +214,7 @@ func (k *Keeper) liftStatus() LiftedCluster {
 // destinationUnreachable reports whether this instance has been unable to read the destination's ledger for some time, so that it would not
 // notice a failover to the destination.
 func (k *Keeper) destinationUnreachable() bool {
-	return time.Since(k.o.Destination.FreshAt()) > timing.UnheardAfter
+	return time.Since(k.o.Destination.FreshAt()) > timing.LedgerSilentAfter
 }
 
 // FailoverWarning returns the warning for an operator whose site can't reach the other site: somebody may have failed over to the other

@@ -107,7 +107,7 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	var protected []string
 	var troubles verdict.Findings
 	sourceReadAt := k.o.Source.FreshAt()
-	sourceUnreadable := time.Since(sourceReadAt) > timing.UnheardAfter
+	sourceUnreadable := time.Since(sourceReadAt) > timing.LedgerSilentAfter
 	for i := range z.Topics {
 		t := &z.Topics[i]
 		// The journal doesn't show whether a protected topic is still mirrored, or with which configs, so checkCopy checks that. checkCopy

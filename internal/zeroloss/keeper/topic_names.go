@@ -57,7 +57,7 @@ func (k *Keeper) lookUpNames(ctx context.Context) {
 		req := kmsg.NewPtrMetadataRequest()
 		for id, since := range k.names.wanted.Range {
 			req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{TopicID: id.([16]byte)})
-			if time.Since(since.(time.Time)) > timing.StalledAfter {
+			if time.Since(since.(time.Time)) > timing.AutoLiftAfter {
 				k.names.wanted.Delete(id)
 			}
 		}

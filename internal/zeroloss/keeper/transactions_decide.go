@@ -35,7 +35,7 @@ func (k *Keeper) Decides() (decides bool) {
 }
 
 // recordTimeout limits one attempt to record a step of a transaction, so that a lift is noticed between the attempts.
-const recordTimeout = timing.StalledAfter / 2
+const recordTimeout = timing.AutoLiftAfter / 2
 
 // Record implements [zeroloss.TxnRecorder].
 func (k *Keeper) Record(ctx context.Context, st zeroloss.TxnStep) bool {
@@ -86,7 +86,7 @@ func (k *Keeper) checkLifted(ctx context.Context, waitsSince time.Time) bool {
 	// The setting go_on puts availability first: the front lifts the hold when a request has waited for too long. It must not do so once
 	// the clients are leaving the source, because the destination would lack what it then acknowledges.
 	mayLift := goOnSet && !leaving
-	if mayLift && time.Since(waitsSince) >= timing.StalledAfter && k.Decides() {
+	if mayLift && time.Since(waitsSince) >= timing.AutoLiftAfter && k.Decides() {
 		k.liftAutomatically(ctx, partkey.Of(journal.Topic, 0))
 	}
 	return !k.Decides()

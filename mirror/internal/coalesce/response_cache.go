@@ -10,7 +10,7 @@ import (
 // ResponseCache keeps the newest response to a request that many callers need. Only one caller sends the request at a time. The other
 // callers reuse the response if it is recent enough for them. The zero value is ready for use.
 type ResponseCache[T any] struct {
-	turn      turn.Turn
+	turn      turn.Lock
 	requested time.Time
 	value     T // shared by all callers, so it must not be modified
 	err       error
@@ -26,10 +26,10 @@ func (r *ResponseCache[T]) Get(
 	request func() (T, error),
 ) (value T, requested time.Time, err error) {
 	came := now()
-	if err := r.turn.Take(ctx); err != nil {
+	if err := r.turn.Acquire(ctx); err != nil {
 		return value, came, err
 	}
-	defer r.turn.End()
+	defer r.turn.Release()
 	if r.requested.After(since) && (r.err == nil || r.ended.After(came)) {
 		return r.value, r.requested, r.err
 	}

@@ -86,7 +86,7 @@ func newFillScheduler(o *FillOptions) *fillScheduler {
 // topicCheck is the cached result of the check that precedes a topic's first fill, shared by the topic's partitions. For a compacted topic,
 // the check is whether the destination allows a fill. For any other topic, the check is whether the source's log has holes.
 type topicCheck struct {
-	turn  turn.Turn
+	turn  turn.Lock
 	at    time.Time
 	found bool
 }
@@ -168,10 +168,10 @@ func (f *fillScheduler) noteOf(p *Partition) *ledger.Fill {
 func (f *fillScheduler) checkTopic(ctx context.Context, p *Partition, query func() (bool, error)) (bool, error) {
 	shared, _ := f.checks.LoadOrStore(topicCheckKey{p.topic, p.compacted}, &topicCheck{})
 	check := shared.(*topicCheck)
-	if err := check.turn.Take(ctx); err != nil {
+	if err := check.turn.Acquire(ctx); err != nil {
 		return false, err
 	}
-	defer check.turn.End()
+	defer check.turn.Release()
 	if time.Since(check.at) > topicCheckTTL {
 		found, err := query()
 		if err != nil {

@@ -97,7 +97,7 @@ func TestRangesKeepToEachLimit(t *testing.T) {
 	play("bytes per second", func(t *bubble.T, r *farRig) {
 		const rate = 4e6
 		r.start()
-		r.eng.workers.Limit.Set(ratelimit.Rates{Live: rate, All: rate}, time.Now())
+		r.eng.workers.Limit.Set(ratelimit.Rates{CaughtUp: rate, All: rate}, time.Now())
 		r.copies(0.3)
 		require.InEpsilon(t, rate, r.copies(0.9), 0.1)
 	})

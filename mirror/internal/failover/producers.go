@@ -80,7 +80,7 @@ const (
 type sourceTxnCache struct {
 	s *Mirror
 
-	turn       turn.Turn // guards the fields below, also during the query
+	turn       turn.Lock // guards the fields below, also during the query
 	validUntil time.Time // found is valid for failovers up to this time
 	attempt    int64     // found is also valid for all failovers of this switch attempt, unless attempt is 0
 	found      map[int64]*producers.CoordinatorState
@@ -97,10 +97,10 @@ func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.FailoverS
 // get returns the source's transactions by producer id, for a partition that failed over at the time at. attempt is the number of the
 // switch attempt that makes the source's clients wait, or 0 if there is none.
 func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) map[int64]*producers.CoordinatorState {
-	if c.turn.Take(ctx) != nil {
+	if c.turn.Acquire(ctx) != nil {
 		return nil
 	}
-	defer c.turn.End()
+	defer c.turn.Release()
 	// A query for each partition would delay the failover. So the last result is reused for all partitions that failed over by
 	// c.validUntil. It is also reused within one attempt of a switch, because clients can't change their transactions while they wait.
 	sameAttempt := attempt != 0 && attempt == c.attempt

@@ -60,10 +60,10 @@ func (s *Sync) applyBatch(ctx context.Context, names []string, x syncPass) {
 	s.preventMassDeletion(ctx, jobs)
 	s.saveNewCopies(ctx, jobs)
 
-	if s.writing.Take(ctx) != nil {
+	if s.writing.Acquire(ctx) != nil {
 		return
 	}
-	defer s.writing.End()
+	defer s.writing.Release()
 	var g errgroup.Group
 	g.SetLimit(parallelCommits)
 	for _, j := range s.withoutMovedGroups(jobs) {

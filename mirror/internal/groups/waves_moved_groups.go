@@ -65,9 +65,9 @@ func (s *Sync) withoutMovedGroups(jobs []commitJob) []commitJob {
 
 // AwaitWrites returns when no commit or deletion is under way for any group that [Options.MovedGroups] listed before the call.
 func (s *Sync) AwaitWrites(ctx context.Context) error {
-	if err := s.writing.Take(ctx); err != nil {
+	if err := s.writing.Acquire(ctx); err != nil {
 		return err
 	}
-	s.writing.End()
+	s.writing.Release()
 	return s.saveDoubts(ctx)
 }

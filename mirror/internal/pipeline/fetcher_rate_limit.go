@@ -80,7 +80,7 @@ type pacer struct {
 }
 
 // admitsIdle reports whether the limit allows a request that is only for the fetch session's idle partitions.
-func (c *pacer) admitsIdle() bool { return c.hasIdle && c.permit.Live && !c.forBacklog() }
+func (c *pacer) admitsIdle() bool { return c.hasIdle && c.permit.CaughtUp && !c.forBacklog() }
 
 func (c *pacer) forBacklog() bool { return c.permit.Limited && c.permit.Backlog }
 
@@ -88,7 +88,7 @@ func (c *pacer) forBacklog() bool { return c.permit.Limited && c.permit.Backlog 
 // the duration says when to call admit again. most is the size limit of the response.
 func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time.Time) ([]fetchPart, time.Duration) {
 	if c.exempt {
-		c.permit = ratelimit.Permit{Live: true, MaxBytes: most}
+		c.permit = ratelimit.Permit{CaughtUp: true, MaxBytes: most}
 		c.bytes = [classUrgent + 1]int{}
 		return list, wait
 	}
@@ -117,7 +117,7 @@ func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time
 	if !p.Limited {
 		return list, wait
 	}
-	allowed := [...]bool{classCaughtUp: p.Live, classBacklog: due, classUrgent: true}
+	allowed := [...]bool{classCaughtUp: p.CaughtUp, classBacklog: due, classUrgent: true}
 	list = slices.DeleteFunc(list, func(a fetchPart) bool {
 		if !allowed[a.spec.rank] {
 			a.p.mu.Lock()
@@ -133,8 +133,8 @@ func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time
 		return list, min(wait, busyWait)
 	case due:
 		return list, 0
-	case p.Again > 0:
-		return list, min(wait, p.Again)
+	case p.RetryAfter > 0:
+		return list, min(wait, p.RetryAfter)
 	}
 	return list, wait
 }

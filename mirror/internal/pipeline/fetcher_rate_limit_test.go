@@ -12,7 +12,7 @@ import (
 // The limit leaves room for everything here, so only the order shows.
 func TestBacklogsAndLivePartitionsTakeTurns(t *testing.T) {
 	p, now := flowing(t).Pipeline, time.Now()
-	p.ws.Limit.Set(ratelimit.Rates{Live: 4 << 20, All: 4 << 20}, now)
+	p.ws.Limit.Set(ratelimit.Rates{CaughtUp: 4 << 20, All: 4 << 20}, now)
 	c := pacer{reader: ratelimit.Reader{Limiter: &p.ws.Limit}}
 	next := func(ranks ...rateClass) (order []int) {
 		now = now.Add(time.Second)

@@ -55,7 +55,7 @@ type Local struct {
 	syncers   []*Syncer
 	polled    atomic.Pointer[Listing] // the destination's latest metadata, until reconcileLoop consumes it
 	wake      jobs.WakeChan
-	noteLocks [ledger.Partitions]turn.Turn // serialise replaceNote, one lock for each ledger partition
+	noteLocks [ledger.Partitions]turn.Lock // serialise replaceNote, one lock for each ledger partition
 }
 
 const (

@@ -68,10 +68,10 @@ func (l topicLedgerState) assumedSource() Presence {
 // has changed since l was read, because the caller's decision may then be out of date.
 func (lc *Local) replaceNote(ctx context.Context, l topicLedgerState, next *deletenote.Deletion) error {
 	turn := &lc.noteLocks[deletenote.LedgerPartition(l.Topic)]
-	if err := turn.Take(ctx); err != nil {
+	if err := turn.Acquire(ctx); err != nil {
 		return err
 	}
-	defer turn.End()
+	defer turn.Release()
 	switch now := deletenote.Of(lc.View, l.Topic); {
 	case now.Err() != nil:
 		return now.Err()

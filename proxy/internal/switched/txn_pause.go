@@ -49,7 +49,7 @@ func PeekTxnID(start []byte) (id string, ok bool) {
 type TxnPause struct {
 	Coordinators
 
-	turn     turn.Turn
+	turn     turn.Lock
 	open     []string // transactional ids that have an open transaction
 	listedAt time.Time
 }
@@ -102,10 +102,10 @@ func (h *TxnPause) Await(ctx context.Context, id string) bool {
 }
 
 func (h *TxnPause) openIDs(ctx context.Context) []string {
-	if h.turn.Take(ctx) != nil {
+	if h.turn.Acquire(ctx) != nil {
 		return nil
 	}
-	defer h.turn.End()
+	defer h.turn.Release()
 	if time.Since(h.listedAt) > openListTTL {
 		ctx, cancel := context.WithTimeout(ctx, coordinatorTimeout)
 		defer cancel()

@@ -87,7 +87,7 @@ func (h *Handlers) readOnlyError(p *ledger.Partition) int16 {
 // lose the records unnoticed. So such a Produce waits up to failoverWait, which is long enough for another instance to take over the
 // partitions of a dead instance.
 const (
-	switchWait = timing.ArrivalWait
+	switchWait = timing.FailoverWait
 	switchPoll = 5 * time.Millisecond
 	slowPoll   = 100 * time.Millisecond // the poll interval after switchWait has passed
 )

@@ -15,10 +15,10 @@ import (
 
 // Renaming returns the rules for renaming principals when Lockstep copies ACLs and quotas to the given cluster. files may be nil.
 func Renaming(c *config.Config, files *users.Files, to epoch.Side) mirror.Renaming {
-	if files == nil || !c.Paired() {
+	if files == nil || !c.TwoWay() {
 		return mirror.Renaming{}
 	}
-	sides := c.Sides()
+	sides := c.LoginClusters()
 	passes := func(l config.Listener) bool { return !slices.ContainsFunc(sides[:], l.Swaps) }
 	return mirror.Renaming{Users: files, To: to, Unlisted: slices.ContainsFunc(c.Listeners, passes), Certificates: certificatesShown(c)}
 }
@@ -27,7 +27,7 @@ func Renaming(c *config.Config, files *users.Files, to epoch.Side) mirror.Renami
 // covers only the listeners that swap logins.
 func certificatesShown(c *config.Config) *users.Certificates {
 	var all users.Certificates
-	sides := c.Sides()
+	sides := c.LoginClusters()
 	for _, l := range c.Listeners {
 		if !slices.ContainsFunc(sides[:], l.Swaps) {
 			continue

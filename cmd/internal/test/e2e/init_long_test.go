@@ -147,7 +147,7 @@ func (h *firstHour) olderFile() string {
 	plain := c.Listeners[0]
 	plain.Address = h.host + ":19192"
 	plain.BrokerPorts = config.PortRange{First: 19200, Last: 19249}
-	plain.Cutover = ""
+	plain.FrontMirror = ""
 	older := config.Default()
 	older.Listeners = append(c.Listeners, plain)
 	older.Destination = c.Destination

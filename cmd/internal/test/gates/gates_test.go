@@ -206,7 +206,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 			Progress: func() verdict.Progress { return r.progress },
 		},
 		Config: &mirror, Ledger: r, Clients: r,
-		Listeners: []config.Listener{{}, {Cutover: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
+		Listeners: []config.Listener{{}, {FrontMirror: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
 		ACLs:      func(context.Context, string) (*control.ACLs, error) { return &r.acls, nil },
 		Groups:    func(func(_, _, _ string) bool) []control.Group { return r.synced },
 	}

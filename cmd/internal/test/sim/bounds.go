@@ -29,7 +29,7 @@ func (v verdict) ago(seconds float64) time.Time {
 
 // truth is what the judge of bounds remembers. Whoever has its turn may use it.
 type truth struct {
-	turn.Turn
+	turn.Lock
 	taken   int     // so many of the journal's acknowledgements are in open, or done with
 	open    []write // not seen on both clusters yet
 	disks   map[diskLog]*disk
@@ -66,8 +66,8 @@ type commits struct {
 
 // change runs f with the turn.
 func (t *truth) change(ctx context.Context, f func()) {
-	if t.Take(context.WithoutCancel(ctx)) == nil {
-		defer t.End()
+	if t.Acquire(context.WithoutCancel(ctx)) == nil {
+		defer t.Release()
 		f()
 	}
 }

@@ -237,11 +237,11 @@ func (r *run) salvage(ctx context.Context) error {
 
 // writingBack lets the operators take turns at the commands that write records back.
 func (r *run) writingBack(ctx context.Context, f func() error) error {
-	err := r.writeBack.Take(ctx)
+	err := r.writeBack.Acquire(ctx)
 	if err != nil {
 		return err
 	}
-	defer r.writeBack.End()
+	defer r.writeBack.Release()
 	return f()
 }
 

@@ -72,10 +72,10 @@ func (r *run) shell(ctx context.Context, at *instance, line string) (o output) {
 // operate runs a command that changes something, and notes it.
 func (r *run) operate(ctx context.Context, at *instance, line string) output {
 	if strings.HasPrefix(line, "lockstep ledger ") { // a second one would fence the first, and ask to be run again
-		if r.ledgerWork.Take(ctx) != nil {
+		if r.ledgerWork.Acquire(ctx) != nil {
 			return output{stderr: "interrupted before it began", code: 1}
 		}
-		defer r.ledgerWork.End()
+		defer r.ledgerWork.Release()
 	}
 	out := r.shell(ctx, at, line)
 	r.Note("at %s, `%s` has the exit code %d: %.500s", at.name, line, out.code, out)

@@ -188,7 +188,7 @@ func TestAClaimEndsIfNoTopicFollows(t *testing.T) {
 		})
 		require.ErrorIs(n, n.create(n.client("shop", 0), "late", 1), kerr.UnknownServerError)
 		require.ErrorIs(n, n.create(n.client("middle", 1), "late", 1), kerr.RequestTimedOut)
-		time.Sleep(timing.ClaimLife + 10*time.Second)
+		time.Sleep(timing.TopicReservationTTL + 10*time.Second)
 		require.NoError(n, n.create(n.client("middle", 1), "late", 1))
 		require.ErrorIs(n, n.create(n.client("shop", 0), "late", 1), kerr.PolicyViolation)
 	})

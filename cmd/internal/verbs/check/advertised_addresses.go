@@ -30,8 +30,8 @@ func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]
 	for i := range k.c.Listeners {
 		l := &k.c.Listeners[i]
 		where := fmt.Sprintf("listeners[%d]", i)
-		src := sources[l.Cutover]
-		if !dst.served() && (!k.c.Paired() || !src.served()) {
+		src := sources[l.FrontMirror]
+		if !dst.served() && (!k.c.TwoWay() || !src.served()) {
 			k.add(OK, where, what, "they were not tried, because no instance is known to run: check again when one does")
 			continue
 		}

@@ -21,7 +21,7 @@ import (
 func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails) map[partkey.Key]float64 {
 	const what = "topics.begin_at"
 	filter, err := mirror.NewTopicFilter(m.Topics.BeginFor, nil)
-	if err != nil || !m.Topics.BeginAt.Late() || dst == nil {
+	if err != nil || !m.Topics.BeginAt.SkipsRecords() || dst == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)

@@ -85,7 +85,7 @@ type checker struct {
 
 // Run checks everything it can reach; it stops early only when ctx ends.
 func Run(ctx context.Context, c *config.Config) []Finding {
-	if c.Paired() {
+	if c.TwoWay() {
 		return urgentFirst(runPair(ctx, c))
 	}
 	k := checkerInto(c, 1)
@@ -141,7 +141,7 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 // (Paired), each has a ledger, and the command must say which one it means. where is the finding's subject.
 func (k *checker) withCluster(where string) problem.Wording {
 	return problem.Wording{Command: func(c problem.Command) problem.Command {
-		aboutOneOfTwo := where == k.name && k.c.Paired()
+		aboutOneOfTwo := where == k.name && k.c.TwoWay()
 		if !aboutOneOfTwo {
 			return c
 		}

@@ -34,7 +34,7 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 	}
 	if dst.view != nil {
 		c.Seen = neednote.Read(dst.view, "", c.Now)
-		c.Seen.Rows = slices.DeleteFunc(c.Seen.Rows, func(r needs.Row) bool { return !m.Has(r.Front) })
+		c.Seen.Rows = slices.DeleteFunc(c.Seen.Rows, func(r needs.Row) bool { return !m.HasName(r.Front) })
 	}
 	c.Source = k.offer(ctx, both, rights.OnSource, src, filter.Match)
 	c.Destination = k.offer(ctx, both, rights.OnDestination, dst, filter.Match)

@@ -74,7 +74,7 @@ func (k *checker) withRecords(
 	if len(shared)+len(echoed) == 0 {
 		return
 	}
-	if !k.c.Paired() && !proxied(ctx, src) {
+	if !k.c.TwoWay() && !proxied(ctx, src) {
 		k.add(Fail, m.Name, "destination topics",
 			"%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy",
 			slices.Concat(shared, echoed))

@@ -51,7 +51,7 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 	if dst != nil {
 		k.deniedGroups(m, names, "READ", "destination", func(name string) error { return tryCommit(ctx, dst, name) })
 	}
-	if k.c.Paired() {
+	if k.c.TwoWay() {
 		k.deniedGroups(m, names, "READ", "source", func(name string) error { return tryCommit(ctx, src, name) })
 	}
 	switch hidden, err := grouprights.Probe(ctx, src.cl, m.Groups.Include); {

@@ -32,7 +32,7 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 			continue
 		}
 		o.Own[i] = s.cl
-		if s.view != nil && files != nil && c.Paired() {
+		if s.view != nil && files != nil && c.TwoWay() {
 			seen = append(seen, neednote.Read(s.view, "", time.Now()).Current(time.Now()))
 		}
 	}
@@ -49,7 +49,7 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 	proof := k.prover.Once(ctx)
 	for i, s := range sides {
 		if s != nil {
-			k.proven(proof, epoch.Side(i), c.Sides()[i].Name)
+			k.proven(proof, epoch.Side(i), c.LoginClusters()[i].Name)
 		}
 	}
 }

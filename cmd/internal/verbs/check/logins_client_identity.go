@@ -27,17 +27,17 @@ func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
 	if m != nil {
 		settings = m.Source.TLS
 	}
-	cluster := k.c.Sides()[1]
+	cluster := k.c.LoginClusters()[1]
 	if k.first {
-		cluster = k.c.Sides()[0]
+		cluster = k.c.LoginClusters()[0]
 	}
 	for i := range k.c.Listeners {
 		l := &k.c.Listeners[i]
 		key := fmt.Sprintf("listeners[%d].client_identity", i)
-		if m != nil && l.Cutover != m.Name {
+		if m != nil && l.FrontMirror != m.Name {
 			continue
 		}
-		switch issuer, err := l.Issuer(&tlsconf.Own{}); {
+		switch issuer, err := l.Issuer(&tlsconf.OwnNames{}); {
 		case err != nil:
 			k.add(Fail, s.where, "identity", "%v", err)
 		case issuer == nil:

@@ -29,7 +29,7 @@ func TestIdentityIsTried(t *testing.T) {
 		own.CertFile, own.KeyFile = ca.Files(t, dir, "own", "lockstep")
 		c.Destination.TLS, c.Mirrors[0].Source.TLS = own, own
 		l, mirror := &c.Listeners[0], c.Mirrors[0].Name
-		l.Cutover = mirror
+		l.FrontMirror = mirror
 
 		l.ClientIdentity.CACertFile, l.ClientIdentity.CAKeyFile = ca.OwnFiles(t, dir, "issuer")
 		fs := Run(t.Context(), c)

@@ -30,20 +30,20 @@ func Offline(c *config.Config) []Finding {
 		where := fmt.Sprintf("listeners[%d]", i)
 		_, err := c.Listeners[i].TLS.Server(where)
 		k.loaded(where, err)
-		_, err = c.Listeners[i].Issuer(&tlsconf.Own{})
+		_, err = c.Listeners[i].Issuer(&tlsconf.OwnNames{})
 		k.loaded(where, err)
 		k.loaded(where, brokerCertificate(c, &c.Listeners[i]))
 	}
-	for _, i := range c.Ledgers() {
+	for _, i := range c.LedgerClusters() {
 		into := checkerInto(c, i)
 		_, _, err := brokerlogin.Destination(network.OS{}, into.c.Destination)
 		into.loaded(into.name, err)
 		k.findings = append(k.findings, into.findings...)
 	}
-	if !c.Paired() { // otherwise the source is among those
+	if !c.TwoWay() { // otherwise the source is among those
 		for i := range c.Mirrors {
 			_, _, err := brokerlogin.Source(network.OS{}, c.Mirrors[i].Source)
-			k.loaded(cmp.Or(c.Names()[0], c.Mirrors[i].Name), err)
+			k.loaded(cmp.Or(c.ClusterNames()[0], c.Mirrors[i].Name), err)
 		}
 	}
 	_, err := users.Open(c)

@@ -35,7 +35,7 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 		switch r := p.Record; {
 		case p.Topic == told:
 			continue // One warning for each topic is enough.
-		case r == nil || !m.Has(r.Mirror):
+		case r == nil || !m.HasName(r.Mirror):
 			continue // Its state can't be read, or it belongs neither to this mirror nor to one of its waves.
 		case r.State == epoch.StateStopped:
 			continue // It has failed over, and so is open for writes already.

@@ -57,7 +57,7 @@ func (k *checker) topics(
 			continue
 		}
 		l := trial.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
-		if l != "" && k.c.Paired() {
+		if l != "" && k.c.TwoWay() {
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs",
 				l, name)
 		}
@@ -186,7 +186,7 @@ func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, fou
 		switch by, ok := owners[t]; {
 		case !ok:
 			foreign = append(foreign, t)
-		case !m.Has(by):
+		case !m.HasName(by):
 			other = append(other, t)
 			name = by
 		default:

@@ -97,7 +97,7 @@ func (k *checker) sameTopic(ctx context.Context, m *config.Mirror, dst *side, so
 	level := Fail
 	if v, err := dst.ledger(ctx); err == nil && v != nil {
 		switch p, id := v.Partition(source.Topic, 0), ledger.ID(source.ID); {
-		case p == nil || p.Record == nil || !m.Has(p.Record.Mirror):
+		case p == nil || p.Record == nil || !m.HasName(p.Record.Mirror):
 		case p.Record.State == epoch.StateStopped:
 			level = Warn // it only matters for another start
 		case k.copied(source.Topic):

@@ -21,7 +21,7 @@ func (k *checker) underscores(m *config.Mirror, filter *mirror.TopicFilter, all 
 	// The file has been loaded, so its expressions compile.
 	meant, _ := mirror.NewTopicFilter(m.Topics.Include,
 		slices.DeleteFunc(slices.Clone(m.Topics.Exclude), func(x string) bool { return x == topics }))
-	asked, _ := mirror.NewTopicFilter(m.ZeroLoss.Covered(), nil)
+	asked, _ := mirror.NewTopicFilter(m.ZeroLoss.ProtectedTopics(), nil)
 	var left, mirrored, unprotected []string
 	for _, t := range all.Sorted() {
 		switch name := t.Topic; {

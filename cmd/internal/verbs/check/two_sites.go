@@ -69,18 +69,18 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 
 // checkerInto returns a checker for the direction into the cluster with an index.
 func checkerInto(c *config.Config, i int) *checker {
-	if !c.Named() {
+	if !c.HasClusterNames() {
 		return &checker{c: c, name: "destination"}
 	}
-	from := c.Names()[1-i]
-	to := c.Names()[i]
+	from := c.ClusterNames()[1-i]
+	to := c.ClusterNames()[i]
 	keys := []string{"source.bootstrap", fmt.Sprintf("clusters[%d].bootstrap", 1-i)}
 	for _, key := range []string{"ledger_replication_factor", "tls", "sasl"} {
 		keys = append(keys, "destination."+key, fmt.Sprintf("clusters[%d].%s", i, key))
 	}
 	words := append(keys, "the source", "cluster "+from, "the destination", "cluster "+to,
 		"this side", "cluster "+to, "from here", "from cluster "+to)
-	return &checker{c: c.Into(i), name: to, first: i == 0, words: strings.NewReplacer(words...)}
+	return &checker{c: c.MirroringInto(i), name: to, first: i == 0, words: strings.NewReplacer(words...)}
 }
 
 // inNames puts the clusters' names in place of their roles. Of the arguments it changes only errors, because the others

@@ -21,7 +21,7 @@ func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side
 		s := zeroloss.Select(zeroloss.Settings{Topics: expressions, Include: []string{".*"}})
 		return slices.DeleteFunc(selected.Names(), func(name string) bool { return !s.Covers(name) })
 	}
-	for _, x := range m.ZeroLoss.Covered() {
+	for _, x := range m.ZeroLoss.ProtectedTopics() {
 		if len(covered(x)) == 0 {
 			k.add(Warn, m.Name, what, "%q matches no mirrored topic, so it protects none yet", x)
 		}
@@ -29,16 +29,16 @@ func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side
 	if m.ZeroLoss.Transactions {
 		k.zeroLossTransactions(ctx, m, src, dst)
 	}
-	names := covered(m.ZeroLoss.Covered()...)
+	names := covered(m.ZeroLoss.ProtectedTopics()...)
 	slices.Sort(names)
-	if len(m.ZeroLoss.Covered()) > 0 {
+	if len(m.ZeroLoss.ProtectedTopics()) > 0 {
 		k.keepsRecords(ctx, m, src, dst, names)
 	}
 	if len(names) == 0 {
 		return
 	}
 	k.add(OK, m.Name, what, "it covers %s, for producers with acks=all or acks=1: %v", plural.Of(len(names), "topic"), names)
-	if m.Topics.BeginAt.Late() {
+	if m.Topics.BeginAt.SkipsRecords() {
 		k.add(Warn, m.Name, what,
 			"topics.begin_at leaves older records out, so a failover's report can't confirm zero loss for such a topic")
 	}

@@ -22,13 +22,13 @@ const tokenFile = "/etc/lockstep/token"
 // File returns the peer's file for one mirror of first. The peer listens at address. Comments say what the first file
 // must change, and which rights the peer's users need.
 func File(first *config.Config, mirror, address string) (string, error) {
-	names := first.Names()
+	names := first.ClusterNames()
 	switch {
-	case first.Paired():
+	case first.TwoWay():
 		return "", fmt.Errorf("this file needs no peer, because every instance mirrors in both directions between %s and %s: "+
 			"run the same file at both sites",
 			names[0], names[1])
-	case first.Named():
+	case first.HasClusterNames():
 		return "", fmt.Errorf("a file with clusters takes no peer: "+
 			"to mirror back to %s, remove its key read_only as docs/how-to/read-only.md describes", names[0])
 	}
@@ -41,7 +41,7 @@ func File(first *config.Config, mirror, address string) (string, error) {
 		return "", fmt.Errorf("mirror %s has a peer already, so the file does not name the source's brokers: "+
 			"remove source_admin, and put the brokers into source.bootstrap", mirror)
 	}
-	i = slices.IndexFunc(first.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
+	i = slices.IndexFunc(first.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
 	if i < 0 {
 		return "", errors.New("the peer must read the destination through a listener that is no front: add one without the key switch")
 	}

@@ -25,7 +25,7 @@ const askLimit = 30 * time.Second
 
 // staged returns a cluster's login with the secrets where they are until the file is written.
 func (p *plan) staged(s *side) config.Source {
-	return s.With(filepath.Join(p.files.stage, s.role+"-"))
+	return s.LoginWithSecretsAt(filepath.Join(p.files.stage, s.role+"-"))
 }
 
 // ask connects with the login that the file will have.
@@ -61,8 +61,8 @@ func (p *plan) survey(ctx context.Context) error {
 			s.enforced, err = rights.Enforced(ctx, cl)
 			return err
 		})
-		if err != nil && s.Doubt != "" {
-			err = fmt.Errorf("%w. See %s", err, s.Doubt)
+		if err != nil && s.EncodingWarning != "" {
+			err = fmt.Errorf("%w. See %s", err, s.EncodingWarning)
 		}
 		if err != nil {
 			return fmt.Errorf("the %s at %s can't be used: %w. Nothing was written; --offline writes the file without connecting",
@@ -95,7 +95,7 @@ func (p *plan) report(ctx context.Context, s *side) (Cluster, error) {
 	missing := p.needs(s)
 	switch {
 	case to.SASL.Mechanism == "AWS_MSK_IAM":
-		s.Notes = append(s.Notes,
+		s.Warnings = append(s.Warnings,
 			p.commands.Sprintf("IAM policies take the place of ACLs there. %s tries the rights", problem.Run("check")))
 		return c, nil
 	case p.Offline:

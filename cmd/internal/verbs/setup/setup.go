@@ -132,10 +132,10 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	r.Notes = slices.Concat(p.notes, p.selectionNotes(), p.listenerNotes(c))
 	r.Commands = p.commands
 	for _, s := range p.sides() {
-		if s.Doubt != "" {
-			r.Notes = append(r.Notes, s.Doubt)
+		if s.EncodingWarning != "" {
+			r.Notes = append(r.Notes, s.EncodingWarning)
 		}
-		for _, note := range s.Notes {
+		for _, note := range s.Warnings {
 			r.Notes = append(r.Notes, fmt.Sprintf("For %s: %s", s.called(), note))
 		}
 	}
@@ -173,7 +173,7 @@ func newPlan(o Options) (*plan, error) {
 	}
 	if len(o.Topics) > 0 {
 		if had := f.Mirror.Topics.Include; o.MirrorMaker != "" && len(had) > 0 && !slices.Equal(had, []string{".*"}) {
-			f.Notes = append(f.Notes,
+			f.Warnings = append(f.Warnings,
 				fmt.Sprintf("--topics replaces the topics of %s, which are %s", o.MirrorMaker, strings.Join(had, ", ")))
 		}
 		f.Mirror.Topics.Include = o.Topics
@@ -182,7 +182,7 @@ func newPlan(o Options) (*plan, error) {
 	f.Mirror.ZeroLoss.Transactions = o.ZeroLossTransactions
 	if len(f.Mirror.Topics.Include) == 0 {
 		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker),
-			errors.New(strings.Join(f.Notes, "\n")))
+			errors.New(strings.Join(f.Warnings, "\n")))
 	}
 	return &plan{
 		Options:  o,
@@ -191,7 +191,7 @@ func newPlan(o Options) (*plan, error) {
 		sites:    sites,
 		noACLs:   f.NoACLs,
 		bothWays: f.BothWays,
-		notes:    f.Notes,
+		notes:    f.Warnings,
 		src:      &side{Cluster: f.Source, role: "source", name: names[0]},
 		dst:      &side{Cluster: f.Destination, role: "destination", name: names[1]},
 	}, nil
@@ -228,9 +228,9 @@ func (p *plan) render() (*config.Config, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
-	d := p.dst.With(filepath.Join(p.files.dir, "destination-"))
+	d := p.dst.LoginWithSecretsAt(filepath.Join(p.files.dir, "destination-"))
 	m := &p.mirror
-	m.Source = p.src.With(filepath.Join(p.files.dir, "source-"))
+	m.Source = p.src.LoginWithSecretsAt(filepath.Join(p.files.dir, "source-"))
 	m.Topics.OnExclude = config.OnExcludeHold
 	m.SameOffsets.Enabled = !p.Standby                 // a migration ends without Lockstep, and this can't be switched on later
 	if p.src.enforced && p.dst.enforced && !p.noACLs { // a switch is refused while the destination lacks the clients' rules

@@ -66,7 +66,7 @@ func TestPortsFitTheBrokers(t *testing.T) {
 				Address:        "0.0.0.0:9092",
 				AdvertisedHost: "kafka.example",
 				BrokerPorts:    config.PortRange{First: 9100, Last: 10149},
-				Cutover:        "dc1",
+				FrontMirror:    "dc1",
 			},
 		}, c.Listeners)
 		require.True(t, c.Mirrors[0].SameOffsets.Enabled)
@@ -101,8 +101,8 @@ func TestOneFileNamesBothClusters(t *testing.T) {
 		o.Standby = true
 		o.Source = cluster(t, "S", kfake.MaxVersions(kversion.V2_7_0())).ListenAddrs()
 		r, c := run(t, o)
-		require.False(t, c.Paired())
-		require.Equal(t, [2]string{"primary", "standby"}, c.Names())
+		require.False(t, c.TwoWay())
+		require.Equal(t, [2]string{"primary", "standby"}, c.ClusterNames())
 		require.Contains(t, r.Notes[0], "older than Kafka 2.8")
 		o.Hosts = []string{"primary=a", "standby=b"}
 		_, err := Run(t.Context(), o)

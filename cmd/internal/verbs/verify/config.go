@@ -36,7 +36,7 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 	}
 	if len(w.Bootstrap) == 0 {
 		// Until its switch, a listener with cutover shows the source.
-		ordinary := slices.IndexFunc(c.Listeners, func(l config.Listener) bool { return l.Cutover == "" })
+		ordinary := slices.IndexFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
 		w.listener(&c.Listeners[max(ordinary, 0)])
 	}
 	sec, err := brokerlogin.NewSecurity("destination "+strings.Join(w.Bootstrap, ","), config.TLS{

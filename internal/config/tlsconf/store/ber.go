@@ -8,28 +8,30 @@ import (
 	casn1 "golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// Bouncy Castle and NSS write PKCS12 in BER, with open lengths and with strings in pieces. encoding/asn1 reads only DER.
+// Bouncy Castle and NSS write PKCS12 files in BER, with indefinite lengths and with strings that are split into pieces. encoding/asn1 reads
+// only DER, so this file converts BER to DER.
 
 const (
-	constructed = 0x20
-	openLength  = 0x80
-	maxDepth    = 32
+	constructed      = 0x20
+	indefiniteLength = 0x80
+	maxDepth         = 32
 )
 
-// definite returns the one value that ber is, with plain lengths and whole octet strings.
-func definite(ber []byte) (der []byte, ok bool) {
+// berToDER converts exactly one BER value to a form that encoding/asn1 can read: all lengths become definite, and the pieces of octet
+// strings are joined.
+func berToDER(ber []byte) (der []byte, ok bool) {
 	in := cryptobyte.String(ber)
 	tag, body, ok := berValue(&in, 0)
 	if !ok || !in.Empty() {
 		return nil, false
 	}
-	return encoded(tag, body), true
+	return encodeDER(tag, body), true
 }
 
-func encoded(tag byte, body []byte) []byte {
+func encodeDER(tag byte, body []byte) []byte {
 	var b cryptobyte.Builder
 	b.AddASN1(casn1.Tag(tag), func(b *cryptobyte.Builder) { b.AddBytes(body) })
-	return b.BytesOrPanic() // only a tag of several bytes fails, and berValue refuses that
+	return b.BytesOrPanic() // This could panic only for a tag of several bytes, and berValue rejects such tags.
 }
 
 func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool) {
@@ -39,7 +41,7 @@ func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool)
 		return 0, nil, false
 	}
 	if !in.ReadUint8(&tag) || tag&0x1f == 0x1f {
-		// The tag is missing, or its five low bits say that it goes on in further bytes, which this reader doesn't support.
+		// The tag is missing, or its five low bits show that it continues in further bytes, which this reader doesn't support.
 		return 0, nil, false
 	}
 	if !in.ReadUint8(&size) {
@@ -47,7 +49,7 @@ func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool)
 	}
 	parts := in
 	more := func() bool { return !bytes.HasPrefix(*in, []byte{0, 0}) }
-	if size != openLength {
+	if size != indefiniteLength {
 		whole, ok := berBody(in, size)
 		if !ok || tag&constructed == 0 {
 			return tag, whole, ok
@@ -64,22 +66,23 @@ func berValue(in *cryptobyte.String, depth int) (tag byte, body []byte, ok bool)
 			return 0, nil, false
 		}
 		if !pieces {
-			b = encoded(t, b)
+			b = encodeDER(t, b)
 		}
 		body = append(body, b...)
 	}
 	if pieces {
 		tag = asn1.TagOctetString
 	}
-	return tag, body, size != openLength || in.Skip(2)
+	return tag, body, size != indefiniteLength || in.Skip(2)
 }
 
-// berBody reads a value whose length begins with the byte size.
+// berBody reads the rest of a value's length, and then the value's content. The argument size is the first byte of the length, which the
+// caller has already read.
 func berBody(in *cryptobyte.String, size byte) (body cryptobyte.String, ok bool) {
 	n := int(size)
-	if size > openLength {
+	if size > indefiniteLength {
 		var digits []byte
-		if size > openLength+4 || !in.ReadBytes(&digits, n-openLength) {
+		if size > indefiniteLength+4 || !in.ReadBytes(&digits, n-indefiniteLength) {
 			return nil, false
 		}
 		n = 0
@@ -93,7 +96,7 @@ func berBody(in *cryptobyte.String, size byte) (body cryptobyte.String, ok bool)
 
 // unmarshal reads one value in BER.
 func unmarshal(ber []byte, into any) error {
-	der, ok := definite(ber)
+	der, ok := berToDER(ber)
 	if !ok {
 		return errDamaged
 	}
@@ -103,11 +106,12 @@ func unmarshal(ber []byte, into any) error {
 	return nil
 }
 
-// octets returns the content of an octet string with a tag of its own, which hides from definite that it is in pieces.
+// octets returns the content of an implicitly tagged octet string, and joins its pieces. berToDER can't join them, because the tag doesn't
+// show that the value is an octet string.
 func octets(v asn1.RawValue) (out []byte, err error) {
 	if !v.IsCompound {
 		return v.Bytes, nil
 	}
-	err = unmarshal(encoded(constructed|asn1.TagOctetString, v.Bytes), &out)
+	err = unmarshal(encodeDER(constructed|asn1.TagOctetString, v.Bytes), &out)
 	return out, err
 }

@@ -12,59 +12,61 @@ import (
 	"golang.org/x/crypto/cryptobyte"
 )
 
-// The two formats differ in how they encrypt a key, and JCEKS may also hold secret keys.
+// These are the first bytes of a JKS and of a JCEKS keystore. The two formats differ in how they encrypt a key, and JCEKS may also hold
+// secret keys.
 const (
 	jksMagic   = "\xfe\xed\xfe\xed"
 	jceksMagic = "\xce\xce\xce\xce"
 )
 
-// The kinds of entry.
+// These are the kinds of entry in a JKS or JCEKS keystore.
 const (
 	jksKey = 1 + iota
 	jksTrusted
 	jksSecret
 )
 
-// jksReader reads until the first error, after which it returns zeros.
+// jksReader reads the binary fields of a Java keystore file (JKS or JCEKS) one after the other. After the first error, all reads return
+// zero values.
 type jksReader struct {
-	rest cryptobyte.String
-	bad  bool
+	rest   cryptobyte.String
+	failed bool
 }
 
 func (r *jksReader) number() (n uint32) {
-	r.bad = r.bad || !r.rest.ReadUint32(&n)
+	r.failed = r.failed || !r.rest.ReadUint32(&n)
 	return n
 }
 
-func (r *jksReader) take(n int) (b []byte) {
-	r.bad = r.bad || !r.rest.ReadBytes(&b, n)
+func (r *jksReader) bytes(n int) (b []byte) {
+	r.failed = r.failed || !r.rest.ReadBytes(&b, n)
 	return b
 }
 
 func (r *jksReader) skipText() {
-	r.bad = r.bad || !r.rest.ReadUint16LengthPrefixed(new(cryptobyte.String))
+	r.failed = r.failed || !r.rest.ReadUint16LengthPrefixed(new(cryptobyte.String))
 }
 
 func (r *jksReader) certificate(version uint32) []byte {
 	if version > 1 {
-		r.skipText() // its type, which is X.509
+		r.skipText() // the certificate's type, which is X.509
 	}
-	return r.take(int(r.number()))
+	return r.bytes(int(r.number()))
 }
 
-func readJKS(file []byte, passwords []string) (c content, _ error) {
+func readJKS(file []byte, passwords []string) (c parsedFile, _ error) {
 	r := &jksReader{rest: file[len(jksMagic):]}
 	version := r.number()
-	for n := r.number(); n > 0 && !r.bad; n-- {
+	for n := r.number(); n > 0 && !r.failed; n-- {
 		kind := r.number()
 		r.skipText() // the alias
-		r.take(8)    // the date
+		r.bytes(8)   // the date
 		switch kind {
 		case jksKey:
-			locked := r.take(int(r.number()))
-			c.keys = append(c.keys, func() (crypto.Signer, error) { return encryptedKey(locked, passwords) })
+			locked := r.bytes(int(r.number()))
+			c.keys = append(c.keys, func() (crypto.Signer, error) { return decryptPKCS8Key(locked, passwords) })
 			var chain [][]byte
-			for n := r.number(); n > 0 && !r.bad; n-- {
+			for n := r.number(); n > 0 && !r.failed; n-- {
 				chain = append(chain, r.certificate(version))
 			}
 			if len(chain) > 0 {
@@ -72,18 +74,18 @@ func readJKS(file []byte, passwords []string) (c content, _ error) {
 			}
 		case jksTrusted:
 			c.trusted = append(c.trusted, r.certificate(version))
-		case jksSecret: // a serialised Java object, whose end only Java finds
+		case jksSecret: // The entry is a serialised Java object. It can't be skipped, because only Java can find its end.
 			return c, errors.New("it is a JCEKS store with a secret key: convert it with keytool -importkeystore -deststoretype PKCS12")
 		default:
-			r.bad = true
+			r.failed = true
 		}
 	}
 	signed := file[:len(file)-len(r.rest)]
-	checksum := r.take(sha1.Size)
-	if r.bad {
+	checksum := r.bytes(sha1.Size)
+	if r.failed {
 		return c, errDamaged
 	}
-	c.intact = func() error {
+	c.verifyChecksum = func() error {
 		if !slices.ContainsFunc(passwords, func(p string) bool {
 			return bytes.Equal(checksum, digest(sha1.New, utf16BE(p), []byte("Mighty Aphrodite"), signed))
 		}) {
@@ -94,7 +96,8 @@ func readJKS(file []byte, passwords []string) (c content, _ error) {
 	return c, nil
 }
 
-// decryptJKS undoes the encryption of JKS. The data is a salt, the key under a stream of digests, and a checksum.
+// decryptJKS decrypts a private key from a JKS keystore. The data consists of a salt, the key XORed with a stream of SHA-1 digests, and a
+// checksum.
 func decryptJKS(data []byte, password string) ([]byte, error) {
 	if len(data) < 2*sha1.Size {
 		return nil, errDamaged

@@ -24,20 +24,23 @@ import (
 	"golang.org/x/crypto/scrypt"
 )
 
-// Most of these ways to encrypt with a password are weak. They only open files that their owners already have.
+// This file implements password-based decryption. Most of the algorithms are weak. Lockstep uses them only to read files that users already
+// have.
 
-// maxIterations bounds the time that a damaged file can take. It is twice what Java allows.
+// maxIterations limits the time that deriving a key can take if a file is damaged. It is twice the limit that Java has.
 const maxIterations = 10_000_000
 
+// hasher is a constructor of a hash function, such as sha1.New.
 type hasher = func() hash.Hash
 
-func unknown(oid asn1.ObjectIdentifier) error {
+func unknownAlgorithm(oid asn1.ObjectIdentifier) error {
 	return fmt.Errorf("it uses the algorithm %s, which Lockstep doesn't have: "+
 		"convert a store with keytool -importkeystore, or a key with openssl pkcs8 -topk8", oid)
 }
 
-// encryptedKey opens an EncryptedPrivateKeyInfo (RFC 5208), which is how every kind of file keeps a key.
-func encryptedKey(der []byte, passwords []string) (crypto.Signer, error) {
+// decryptPKCS8Key decrypts an EncryptedPrivateKeyInfo (RFC 5208). PEM, JKS and PKCS12 files all store encrypted private keys in this
+// structure.
+func decryptPKCS8Key(der []byte, passwords []string) (crypto.Signer, error) {
 	var info struct {
 		Algorithm pkix.AlgorithmIdentifier
 		Data      []byte
@@ -45,10 +48,11 @@ func encryptedKey(der []byte, passwords []string) (crypto.Signer, error) {
 	if err := unmarshal(der, &info); err != nil {
 		return nil, err
 	}
-	return unlocked(passwords, func(p string) ([]byte, error) { return decrypt(info.Algorithm, info.Data, p) })
+	return decryptKey(passwords, func(p string) ([]byte, error) { return decrypt(info.Algorithm, info.Data, p) })
 }
 
-// blockCipher is a cipher in CBC mode, or RC4 if it has no constructor.
+// blockCipher describes a cipher for decrypting a key or a keystore, by its constructor and its key size. The cipher is used in CBC mode. A
+// nil constructor means the stream cipher RC4.
 type blockCipher struct {
 	create  func(key []byte) (cipher.Block, error)
 	keySize int
@@ -82,7 +86,7 @@ func (c blockCipher) decrypt(key, iv, data []byte) ([]byte, error) {
 
 func decrypt(a pkix.AlgorithmIdentifier, data []byte, password string) ([]byte, error) {
 	const pkcs5, pkcs12 = "1.2.840.113549.1.5.", "1.2.840.113549.1.12.1."
-	s := salted{parameters: a.Parameters.FullBytes, data: data, password: password}
+	s := saltedCiphertext{parameters: a.Parameters.FullBytes, data: data, password: password}
 	switch a.Algorithm.String() {
 	case "1.3.6.1.4.1.42.2.17.1.1":
 		return decryptJKS(data, password)
@@ -105,16 +109,17 @@ func decrypt(a pkix.AlgorithmIdentifier, data []byte, password string) ([]byte, 
 	case pkcs12 + "6":
 		return s.pkcs12(blockCipher{newRC2, 5})
 	}
-	return nil, unknown(a.Algorithm)
+	return nil, unknownAlgorithm(a.Algorithm)
 }
 
-// salted is data under one of the older schemes, whose parameters are a salt and a number of iterations.
-type salted struct {
+// saltedCiphertext is encrypted data from a key file or a keystore, with the password and the parameters for decrypting it. It serves the
+// older password-based schemes, whose parameters are a salt and a number of iterations.
+type saltedCiphertext struct {
 	parameters, data []byte
 	password         string
 }
 
-func (s salted) salt() ([]byte, int, error) {
+func (s saltedCiphertext) salt() ([]byte, int, error) {
 	var p struct {
 		Salt       []byte
 		Iterations int
@@ -125,31 +130,32 @@ func (s salted) salt() ([]byte, int, error) {
 	return p.Salt, p.Iterations, nil
 }
 
-// pbes1 follows RFC 8018, 6.1.
-func (s salted) pbes1(h hasher, create func([]byte) (cipher.Block, error)) ([]byte, error) {
+// pbes1 decrypts the data with the scheme PBES1 (RFC 8018, section 6.1).
+func (s saltedCiphertext) pbes1(h hasher, create func([]byte) (cipher.Block, error)) ([]byte, error) {
 	salt, iterations, err := s.salt()
 	if err != nil {
 		return nil, err
 	}
-	sum := iterated(h, append([]byte(s.password), salt...), nil, iterations)
+	sum := iterateHash(h, append([]byte(s.password), salt...), nil, iterations)
 	return blockCipher{create: create}.decrypt(sum[:8], sum[8:16], s.data)
 }
 
-// jceks is Java's PBEWithMD5AndTripleDES, in which each half of the salt yields half of the secrets.
-func (s salted) jceks() ([]byte, error) {
+// jceks decrypts the data with Java's PBEWithMD5AndTripleDES. Each half of the salt yields half of the bytes for the key and the
+// initialisation vector.
+func (s saltedCiphertext) jceks() ([]byte, error) {
 	salt, iterations, err := s.salt()
 	if err != nil || len(salt) != 8 {
 		return nil, errDamaged
 	}
 	var sums []byte
 	for half := range slices.Chunk(salt, 4) {
-		sums = append(sums, iterated(md5.New, half, []byte(s.password), iterations)...)
+		sums = append(sums, iterateHash(md5.New, half, []byte(s.password), iterations)...)
 	}
 	return blockCipher{create: des.NewTripleDESCipher}.decrypt(sums[:24], sums[24:], s.data)
 }
 
-// pkcs12 follows RFC 7292, appendix C.
-func (s salted) pkcs12(c blockCipher) ([]byte, error) {
+// pkcs12 decrypts the data with one of the schemes of PKCS12 (RFC 7292, appendix C).
+func (s saltedCiphertext) pkcs12(c blockCipher) ([]byte, error) {
 	salt, iterations, err := s.salt()
 	if err != nil {
 		return nil, err
@@ -161,7 +167,7 @@ func (s salted) pkcs12(c blockCipher) ([]byte, error) {
 			return nil, err
 		}
 		if plain, err := c.decrypt(key, iv, s.data); err == nil {
-			if _, whole := definite(plain); whole {
+			if _, whole := berToDER(plain); whole {
 				return plain, nil
 			}
 		}
@@ -169,7 +175,7 @@ func (s salted) pkcs12(c blockCipher) ([]byte, error) {
 	return nil, ErrPassword
 }
 
-// pkcs12Secrets returns the bytes that a password may stand for. Programs disagree about the empty one.
+// pkcs12Secrets returns the possible encodings of a password in PKCS12. The empty password has two, because programs encode it differently.
 func pkcs12Secrets(password string) [][]byte {
 	if password == "" {
 		return [][]byte{{0, 0}, nil}
@@ -177,14 +183,14 @@ func pkcs12Secrets(password string) [][]byte {
 	return [][]byte{utf16BE(password + "\x00")}
 }
 
-// What pkcs12Key derives.
+// These are the purposes for which pkcs12Key derives bytes.
 const (
 	forKey = 1 + iota
 	forIV
 	forMAC
 )
 
-// pkcs12Key follows RFC 7292, appendix B.2.
+// pkcs12Key derives a key or an initialisation vector from a password (RFC 7292, appendix B.2).
 func pkcs12Key(h hasher, secret, salt []byte, iterations int, purpose byte, size int) (key []byte, _ error) {
 	if iterations < 1 || iterations > maxIterations {
 		return nil, errDamaged
@@ -193,7 +199,7 @@ func pkcs12Key(h hasher, secret, salt []byte, iterations int, purpose byte, size
 	filled := func(b []byte) []byte { return bytes.Repeat(b, block)[:(len(b)+block-1)/block*block] }
 	input := slices.Concat(filled(salt), filled(secret))
 	for len(key) < size {
-		sum := iterated(h, slices.Concat(filled([]byte{purpose}), input), nil, iterations)
+		sum := iterateHash(h, slices.Concat(filled([]byte{purpose}), input), nil, iterations)
 		key = append(key, sum...)
 		sum = filled(sum)
 		for part := range slices.Chunk(input, block) {
@@ -206,10 +212,11 @@ func pkcs12Key(h hasher, secret, salt []byte, iterations int, purpose byte, size
 	return key[:size], nil
 }
 
-// scheme is a way to derive a key, and the cipher or MAC that uses it.
+// scheme holds the ASN.1 parameters of password-based encryption (PBES2) or authentication (PBMAC1): the function that derives a key from
+// the password, and the cipher or MAC that uses the key.
 type scheme struct{ Derive, Use pkix.AlgorithmIdentifier }
 
-// pbes2 follows RFC 8018, 6.2.
+// pbes2 decrypts data with the scheme PBES2 (RFC 8018, section 6.2).
 func pbes2(parameters, data []byte, password string) ([]byte, error) {
 	var s scheme
 	if err := unmarshal(parameters, &s); err != nil {
@@ -221,7 +228,7 @@ func pbes2(parameters, data []byte, password string) ([]byte, error) {
 		"1.2.840.113549.3.7": {des.NewTripleDESCipher, 24},
 	}[s.Use.Algorithm.String()]
 	if !ok {
-		return nil, unknown(s.Use.Algorithm)
+		return nil, unknownAlgorithm(s.Use.Algorithm)
 	}
 	key, err := s.key(password, c.keySize)
 	if err != nil {
@@ -230,7 +237,7 @@ func pbes2(parameters, data []byte, password string) ([]byte, error) {
 	return c.decrypt(key, s.Use.Parameters.Bytes, data)
 }
 
-// key derives a key. A size of 0 leaves the size to the parameters.
+// key derives a key from a password. If size is 0, the key has the size that the scheme's parameters specify.
 func (s scheme) key(password string, size int) ([]byte, error) {
 	switch s.Derive.Algorithm.String() {
 	case "1.2.840.113549.1.5.12": // PBKDF2
@@ -270,10 +277,10 @@ func (s scheme) key(password string, size int) ([]byte, error) {
 		}
 		return scrypt.Key([]byte(password), p.Salt, p.N, p.R, p.P, size)
 	}
-	return nil, unknown(s.Derive.Algorithm)
+	return nil, unknownAlgorithm(s.Derive.Algorithm)
 }
 
-// hashOf knows a hash by its own id and by that of its HMAC. SHA-1 is the default.
+// hashOf returns the hash function for an algorithm id, which may be the id of the hash or of its HMAC. An empty id means SHA-1.
 func hashOf(a pkix.AlgorithmIdentifier) (hasher, error) {
 	const nist, hmac = "2.16.840.1.101.3.4.2.", "1.2.840.113549.2."
 	switch a.Algorithm.String() {
@@ -288,13 +295,13 @@ func hashOf(a pkix.AlgorithmIdentifier) (hasher, error) {
 	case nist + "3", hmac + "11":
 		return sha512.New, nil
 	}
-	return nil, unknown(a.Algorithm)
+	return nil, unknownAlgorithm(a.Algorithm)
 }
 
-func digest(h hasher, parts ...[]byte) []byte { return iterated(h, slices.Concat(parts...), nil, 1) }
+func digest(h hasher, parts ...[]byte) []byte { return iterateHash(h, slices.Concat(parts...), nil, 1) }
 
-// iterated hashes sum and then each result again, every time followed by suffix.
-func iterated(h hasher, sum, suffix []byte, iterations int) []byte {
+// iterateHash replaces sum with the hash of sum and suffix, as many times as iterations says, and returns the result.
+func iterateHash(h hasher, sum, suffix []byte, iterations int) []byte {
 	d := h()
 	for range iterations {
 		d.Reset()

@@ -20,8 +20,8 @@ var (
 	pemHeader = regexp.MustCompile(`([\w-]+): *([\w,-]+)`)
 )
 
-// Blocks returns the PEM blocks of a text. Like Kafka, and unlike encoding/pem, it takes blocks that are indented, that
-// have lost their line ends, or that follow each other on one line.
+// Blocks returns the PEM blocks of a text. Like Kafka, and unlike encoding/pem, it accepts blocks that are indented, that have lost their
+// line ends, or that follow each other on one line.
 func Blocks(text string) (out []*pem.Block) {
 	for _, m := range pemBlock.FindAllStringSubmatch(text, -1) {
 		der, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(strings.Join(strings.Fields(m[3]), ""), "="))
@@ -37,8 +37,8 @@ func Blocks(text string) (out []*pem.Block) {
 	return out
 }
 
-// blank reports whether a file has nothing but white space and comments.
-func blank(file []byte) bool {
+// isBlank reports whether a file has nothing but white space and comments.
+func isBlank(file []byte) bool {
 	for line := range strings.Lines(string(textfile.UTF8(file))) {
 		line = strings.TrimSpace(line)
 		if line != "" && !strings.HasPrefix(line, "#") {
@@ -48,21 +48,21 @@ func blank(file []byte) bool {
 	return len(Blocks(string(file))) == 0
 }
 
-// CutOff reports whether a file ends within a PEM block, as one does whose writer has not finished.
-func CutOff(file []byte) bool {
+// EndsInsideBlock reports whether a file ends in the middle of a PEM block, for example because the file is still being written.
+func EndsInsideBlock(file []byte) bool {
 	text := string(textfile.UTF8(file))
 	begin := strings.LastIndex(text, "-----BEGIN ")
 	return begin >= 0 && !pemEnd.MatchString(text[begin:])
 }
 
-func readPEM(file []byte, passwords []string) (c content) {
-	c.text = true
+func readPEM(file []byte, passwords []string) (c parsedFile) {
+	c.isText = true
 	for _, b := range Blocks(string(textfile.UTF8(file))) {
 		switch {
 		case b.Type == "CERTIFICATE", b.Type == "X509 CERTIFICATE":
 			c.trusted = append(c.trusted, b.Bytes)
 		case b.Type == "TRUSTED CERTIFICATE":
-			if der, ok := unrejected(b.Bytes); ok {
+			if der, ok := parseTrustedCertificate(b.Bytes); ok {
 				c.trusted = append(c.trusted, der)
 			}
 		case strings.HasSuffix(b.Type, "PRIVATE KEY"):
@@ -75,8 +75,9 @@ func readPEM(file []byte, passwords []string) (c content) {
 	return c
 }
 
-// unrejected returns a certificate without the uses that OpenSSL appends to it, unless they reject it for something.
-func unrejected(b []byte) (der []byte, ok bool) {
+// parseTrustedCertificate extracts the certificate from a PEM block of the type TRUSTED CERTIFICATE, in which OpenSSL appends lists of
+// trusted and rejected uses. It returns false if the block is damaged or lists a rejected use.
+func parseTrustedCertificate(b []byte) (der []byte, ok bool) {
 	var uses struct {
 		Trusted  []asn1.ObjectIdentifier `asn1:"optional"`
 		Rejected []asn1.ObjectIdentifier `asn1:"optional,tag:0"`
@@ -91,11 +92,11 @@ func unrejected(b []byte) (der []byte, ok bool) {
 func pemKey(b *pem.Block, passwords []string) (crypto.Signer, error) {
 	switch {
 	case b.Type == "ENCRYPTED PRIVATE KEY":
-		return encryptedKey(b.Bytes, passwords)
+		return decryptPKCS8Key(b.Bytes, passwords)
 	case b.Headers["DEK-Info"] == "":
 		return parseKey(b.Bytes)
 	}
-	return unlocked(passwords, func(password string) ([]byte, error) {
+	return decryptKey(passwords, func(password string) ([]byte, error) {
 		der, err := x509.DecryptPEMBlock(b, []byte(password)) //nolint:staticcheck // librdkafka's users have such keys, and nobody can query this as a padding oracle.
 		if errors.Is(err, x509.IncorrectPasswordError) {
 			err = ErrPassword

@@ -11,7 +11,7 @@ import (
 	"slices"
 )
 
-// The structures and their ids are those of RFC 7292.
+// These are the object identifiers in a PKCS12 file. They and the structures below follow RFC 7292.
 const (
 	oidData          = "1.2.840.113549.1.7.1"
 	oidEncryptedData = "1.2.840.113549.1.7.6"
@@ -21,11 +21,12 @@ const (
 	oidAlias         = "1.2.840.113549.1.9.20"
 	oidKeyID         = "1.2.840.113549.1.9.21"
 	oidPBMAC1        = "1.2.840.113549.1.5.14"        // RFC 9579
-	oidTrusted       = "2.16.840.1.113894.746875.1.1" // Java's mark of a trusted entry
+	oidTrusted       = "2.16.840.1.113894.746875.1.1" // the attribute with which Java marks a trusted entry
 )
 
-// typed is a value with the id of its type: a part of the store, a bag in a part, or the certificate in a bag.
-type typed struct {
+// typedValue is an ASN.1 value in a PKCS12 keystore, together with the object identifier of its type. It is used to decode the keystore's
+// sections, the entries ("bags") in a section, and the certificate in an entry.
+type typedValue struct {
 	Type       asn1.ObjectIdentifier
 	Value      asn1.RawValue `asn1:"tag:0,explicit"`
 	Attributes []struct {
@@ -35,7 +36,7 @@ type typed struct {
 }
 
 // attribute returns the encoded values of an attribute, or nil.
-func (t typed) attribute(oid string) []byte {
+func (t typedValue) attribute(oid string) []byte {
 	for _, a := range t.Attributes {
 		if a.Type.String() == oid {
 			return a.Values.FullBytes
@@ -44,6 +45,8 @@ func (t typed) attribute(oid string) []byte {
 	return nil
 }
 
+// macData is the checksum of a PKCS12 keystore (MacData in RFC 7292), with the parameters for deriving its key from the store's password.
+// It is used to detect a damaged file or a wrong password.
 type macData struct {
 	MAC struct {
 		Algorithm pkix.AlgorithmIdentifier
@@ -53,39 +56,39 @@ type macData struct {
 	Iterations int `asn1:"optional,default:1"`
 }
 
-func readPKCS12(file []byte, passwords []string) (content, error) {
+func readPKCS12(file []byte, passwords []string) (parsedFile, error) {
 	var pfx struct {
 		Version int
-		Safe    typed
+		Safe    typedValue
 		MAC     macData `asn1:"optional"`
 	}
 	var signed []byte
-	var parts, bags []typed
+	var parts, bags []typedValue
 	if unmarshal(file, &pfx) != nil || pfx.Safe.Type.String() != oidData {
 		// The file is no PKCS #12 structure, or its content is not of the type "data", which is the only one that is supported.
-		return content{}, errDamaged
+		return parsedFile{}, errDamaged
 	}
 	if unmarshal(pfx.Safe.Value.Bytes, &signed) != nil || unmarshal(signed, &parts) != nil {
-		// The content must be a string of bytes, which the checksum covers, and which in turn holds the list of parts.
-		return content{}, errDamaged
+		// The content must be an octet string. The checksum covers that string, and the string contains the list of the store's parts.
+		return parsedFile{}, errDamaged
 	}
 	intact := func() error { return pfx.MAC.check(signed, passwords) }
-	// Encrypted certificates take the store's password anyway, so their checksum can always be checked.
-	if slices.ContainsFunc(parts, func(p typed) bool { return p.Type.String() == oidEncryptedData }) {
+	// If certificates are encrypted, the store's password is needed anyway, so the checksum is checked at once.
+	if slices.ContainsFunc(parts, func(p typedValue) bool { return p.Type.String() == oidEncryptedData }) {
 		if err := intact(); err != nil {
-			return content{}, err
+			return parsedFile{}, err
 		}
 		intact = nil
 	}
 	for _, part := range parts {
 		more, err := bagsIn(part, passwords)
 		if err != nil {
-			return content{}, err
+			return parsedFile{}, err
 		}
 		bags = append(bags, more...)
 	}
-	c, err := entries(bags, passwords)
-	c.intact = intact
+	c, err := classifyBags(bags, passwords)
+	c.verifyChecksum = intact
 	return c, err
 }
 
@@ -127,7 +130,7 @@ func (m macData) sum(signed []byte, password string, secret []byte) ([]byte, err
 	return mac.Sum(nil), err
 }
 
-func bagsIn(part typed, passwords []string) (bags []typed, err error) {
+func bagsIn(part typedValue, passwords []string) (bags []typedValue, err error) {
 	var plain []byte
 	switch part.Type.String() {
 	case oidData:
@@ -147,10 +150,10 @@ func bagsIn(part typed, passwords []string) (bags []typed, err error) {
 		var data []byte
 		data, err = octets(e.Content.Data)
 		if err == nil {
-			plain, err = opened(passwords, func(p string) ([]byte, error) { return decrypt(e.Content.Algorithm, data, p) })
+			plain, err = tryPasswords(passwords, func(p string) ([]byte, error) { return decrypt(e.Content.Algorithm, data, p) })
 		}
 	default:
-		err = unknown(part.Type)
+		err = unknownAlgorithm(part.Type)
 	}
 	if err == nil {
 		err = unmarshal(plain, &bags)
@@ -158,20 +161,22 @@ func bagsIn(part typed, passwords []string) (bags []typed, err error) {
 	return bags, err
 }
 
+// certBag is a certificate entry of a PKCS12 keystore: the parsed certificate, and the entry's attributes, which link the certificate to a
+// private key or mark it as trusted.
 type certBag struct {
-	typed
-	*x509.Certificate // only Raw is set if Go can't read it
+	typedValue
+	*x509.Certificate // If Go can't parse the certificate, only its field Raw is set.
 }
 
-// entries sorts the bags into trusted entries and keys. Their order means nothing: a key finds its certificate by an
-// attribute, and the rest of its chain by the issuers' names.
-func entries(bags []typed, passwords []string) (c content, _ error) {
+// classifyBags sorts the entries ("bags") of a PKCS12 store into trusted certificates, keys and the keys' chains. The order of the bags is
+// ignored. A key is matched to its certificate by an attribute, and the rest of the chain is found by the issuers' names.
+func classifyBags(bags []typedValue, passwords []string) (c parsedFile, _ error) {
 	var certs []certBag
 	for _, bag := range bags {
 		if bag.Type.String() != oidCertBag {
 			continue
 		}
-		var inner typed
+		var inner typedValue
 		var der []byte
 		if unmarshal(bag.Value.Bytes, &inner) != nil || unmarshal(inner.Value.Bytes, &der) != nil {
 			return c, errDamaged
@@ -191,7 +196,7 @@ func entries(bags []typed, passwords []string) (c content, _ error) {
 		case oidPlainKeyBag:
 			open = func() (crypto.Signer, error) { return parseKey(bag.Value.Bytes) }
 		case oidLockedKeyBag:
-			open = func() (crypto.Signer, error) { return encryptedKey(bag.Value.Bytes, passwords) }
+			open = func() (crypto.Signer, error) { return decryptPKCS8Key(bag.Value.Bytes, passwords) }
 		default:
 			continue
 		}
@@ -204,7 +209,7 @@ func entries(bags []typed, passwords []string) (c content, _ error) {
 }
 
 // certificateOf returns the index of a key's own certificate, or -1.
-func certificateOf(key typed, open func() (crypto.Signer, error), certs []certBag) int {
+func certificateOf(key typedValue, open func() (crypto.Signer, error), certs []certBag) int {
 	for _, oids := range [][]string{{oidKeyID, oidAlias}, {oidKeyID}, {oidAlias}} {
 		if i := slices.IndexFunc(certs, func(c certBag) bool {
 			return !slices.ContainsFunc(oids, func(oid string) bool {
@@ -215,14 +220,14 @@ func certificateOf(key typed, open func() (crypto.Signer, error), certs []certBa
 		}
 	}
 	private, err := open()
-	return slices.IndexFunc(certs, func(c certBag) bool { return err == nil && belongs(private, c.Certificate) })
+	return slices.IndexFunc(certs, func(c certBag) bool { return err == nil && keyMatches(private, c.Certificate) })
 }
 
 func chainFrom(cert *x509.Certificate, certs []certBag) (chain [][]byte) {
 	for {
 		chain = append(chain, cert.Raw)
 		next := slices.IndexFunc(certs, func(c certBag) bool {
-			// An authority that was renewed with a new key has the name of the old one.
+			// The key ids are compared too, because a certificate authority keeps its name when it is renewed with a new key.
 			otherKey := len(cert.AuthorityKeyId) > 0 && len(c.SubjectKeyId) > 0 && !bytes.Equal(cert.AuthorityKeyId, c.SubjectKeyId)
 			return bytes.Equal(c.RawSubject, cert.RawIssuer) && !otherKey && !slices.ContainsFunc(chain, func(der []byte) bool {
 				return bytes.Equal(der, c.Raw)

@@ -6,7 +6,8 @@ import (
 	"math/bits"
 )
 
-// rc2 is the expanded key of the cipher of RFC 2268, with which Java 8 and OpenSSL 1 encrypt a store's certificates.
+// rc2 is the block cipher RC2 (RFC 2268), represented by its expanded key. Lockstep needs it to read PKCS12 stores whose certificates were
+// encrypted by Java 8 or OpenSSL 1.
 type rc2 [64]uint16
 
 // rc2Table is the RFC's PITABLE.
@@ -20,7 +21,7 @@ const rc2Table = "" +
 	"\x2d\x5d\xfa\x98\xe3\x8a\x92\xae\x05\xdf\x29\x10\x67\x6c\xba\xc9\xd3\x00\xe6\xcf\xe1\x9e\xa8\x2c\x63\x16\x01\x3f\x58\xe2\x89\xa9" +
 	"\x0d\x38\x34\x1b\xab\x33\xff\xb0\xbb\x48\x0c\x5f\xb9\xb1\xcd\x2e\xc5\xf3\xdb\x47\xe5\xa5\x9c\x77\x0a\xa6\x20\x68\xfe\x7f\xc1\xad"
 
-// newRC2 takes a key of 1 to 128 bytes, all of whose bits are effective.
+// newRC2 returns the RC2 cipher for a key of 1 to 128 bytes. The effective key length is the key's full length.
 func newRC2(key []byte) (cipher.Block, error) {
 	var l [128]byte
 	n := copy(l[:], key)

@@ -1,9 +1,9 @@
-// Package store reads the files in which Kafka's users keep certificates and keys, and finds in them what Kafka's Java
-// classes find. A file's content tells its kind: PEM (pem.go), JKS or JCEKS (jks.go), or PKCS12 (pkcs12.go and ber.go).
-// pbe.go and rc2.go decrypt.
+// Package store reads the files in which Kafka's users keep certificates and keys, and extracts the same entries as Kafka's Java classes
+// do. It detects a file's format from the content: PEM (pem.go), JKS or JCEKS (jks.go), or PKCS12 (pkcs12.go and ber.go). pbe.go and rc2.go
+// do the decryption.
 //
-// Go's libraries for PKCS12 don't tell a trusted entry from a link of a key's chain, and that difference decides who may
-// connect.
+// Go's libraries for PKCS12 are not used, because they don't distinguish a trusted certificate from a certificate in a key's chain. That
+// difference decides which peers may connect.
 package store
 
 import (
@@ -23,7 +23,7 @@ import (
 // ErrPassword says that something is encrypted with a password that was not given.
 var ErrPassword = errors.New("no password opens it: put its password into a file, on a line of its own, and name that in tls.password_file")
 
-// ErrNoEntry marks a file that holds no authority, although it is neither damaged nor of another kind.
+// ErrNoEntry means that a file contains no certificate authority, although the file is neither damaged nor in an unknown format.
 var ErrNoEntry = errors.New("it is empty")
 
 var errDamaged = errors.New("it is damaged, or is no PEM, JKS or PKCS12 file")
@@ -38,48 +38,50 @@ func Passwords(file []byte) []string {
 	return slices.Compact(append(out, ""))
 }
 
-// content is what a file holds. Certificates are in DER.
-type content struct {
-	text    bool // it is no store
+// parsedFile holds the trusted certificates, the certificate chains and the private keys that were found in one PEM file or keystore. The
+// certificates are in DER.
+type parsedFile struct {
+	isText  bool // the file was read as PEM text, not as a keystore
 	trusted [][]byte
-	chains  [][][]byte                      // each begins with the certificate of a key
-	keys    []func() (crypto.Signer, error) // they decrypt, which the authorities don't need
-	// intact checks the checksum, which takes the store's password. It is nil if there is nothing left to check.
-	intact func() error
+	chains  [][][]byte // each chain begins with the certificate of a key
+	// Each function in keys decrypts one private key. Decryption is deferred, because loading certificate authorities needs no keys.
+	keys []func() (crypto.Signer, error)
+	// verifyChecksum checks the keystore's checksum, which needs the store's password. It is nil if there is no checksum left to check.
+	verifyChecksum func() error
 }
 
-func read(file []byte, passwords []string) (content, error) {
+func read(file []byte, passwords []string) (parsedFile, error) {
 	switch {
-	case blank(file):
-		return content{}, ErrNoEntry
+	case isBlank(file):
+		return parsedFile{}, ErrNoEntry
 	case bytes.HasPrefix(file, []byte(jksMagic)), bytes.HasPrefix(file, []byte(jceksMagic)):
 		return readJKS(file, passwords)
 	case beginsAsASN1(file):
 		// A binary file of this kind is either a single certificate in DER or a PKCS12 store.
 		if _, err := x509.ParseCertificate(file); err == nil {
-			return content{trusted: [][]byte{file}, chains: [][][]byte{{file}}}, nil
+			return parsedFile{trusted: [][]byte{file}, chains: [][][]byte{{file}}}, nil
 		}
 		return readPKCS12(file, passwords)
 	}
 	return readPEM(file, passwords), nil
 }
 
-// beginsAsASN1 reports whether a file begins as an ASN.1 sequence does, and as no text does.
+// beginsAsASN1 reports whether a file begins with an ASN.1 sequence, in a way that rules out a text file.
 func beginsAsASN1(file []byte) bool {
 	if len(file) <= 2 || file[0] != 0x30 {
 		// The file is too short, or doesn't begin with 0x30, the tag of a sequence.
 		return false
 	}
-	// A text that begins with the digit 0 has that byte too. A sequence goes on with a long or open length (0x80 and above), or
-	// with a short length and then an integer.
+	// 0x30 is also the digit 0, with which a text may begin. In a sequence, the tag is followed by a long or indefinite length (0x80 and
+	// above), or by a short length and then an integer.
 	return file[1] >= 0x80 || file[2] == asn1.TagInteger
 }
 
-// Authorities returns whom Java trusts if the file is its truststore: the trusted entries and each key's own
+// Authorities returns the certificates that Java trusts if the file is its truststore. These are the trusted entries and each key's own
 // certificate, but never the issuers in a key's chain.
 //
-// As in Java, what is not encrypted needs no password. The checksum would keep no forger out, who could put PEM in the
-// store's place.
+// As in Java, entries that are not encrypted can be read without a password. Verifying the checksum would not stop a forger, who could
+// replace the store with a PEM file.
 func Authorities(file []byte, passwords []string) ([]*x509.Certificate, error) {
 	c, err := read(file, passwords)
 	if err != nil {
@@ -90,7 +92,7 @@ func Authorities(file []byte, passwords []string) ([]*x509.Certificate, error) {
 	}
 	var out []*x509.Certificate
 	for _, der := range c.trusted {
-		// A copy of Java's own cacerts has a few old certificates that Go can't read. They must not spoil the others.
+		// A certificate that can't be parsed is skipped, because Java's own cacerts has a few old certificates that Go can't parse.
 		cert, bad := x509.ParseCertificate(der)
 		if bad != nil {
 			err = bad
@@ -103,25 +105,26 @@ func Authorities(file []byte, passwords []string) ([]*x509.Certificate, error) {
 		return out, nil
 	case err != nil:
 		return nil, fmt.Errorf("none of its certificates can be read: %w", err)
-	case !c.text:
+	case !c.isText:
 		return nil, fmt.Errorf("%w of trusted entries: add the authority with keytool -importcert, or name its PEM file", ErrNoEntry)
 	}
 	return nil, errors.New("it holds no PEM certificate, and is no store with a trusted entry: " +
 		"add the authority with keytool -importcert, or name its PEM file")
 }
 
-// Chains returns the chains of a file's keys, or of a PEM file the one chain that it is.
+// Chains returns the certificate chain of each key in a keystore. For a PEM file, it returns all certificates as one chain.
 func Chains(file []byte, passwords []string) ([][][]byte, error) {
-	c, err := checked(file, passwords)
+	c, err := readVerified(file, passwords)
 	if err == nil && len(c.chains) == 0 {
 		err = errors.New("it holds no PEM certificate, and is no store with a key: name the keystore, not the truststore")
 	}
 	return c.chains, err
 }
 
-// Pairs returns each key of a file with its chain. Like Java, it refuses a store of which one key stays locked.
-func Pairs(chains [][][]byte, file []byte, passwords []string) ([]tls.Certificate, error) {
-	c, err := checked(file, passwords)
+// KeyPairs returns each private key in a file together with the key's certificate chain, which it finds in chains. Like Java, it rejects
+// the whole store if one of the keys can't be decrypted with the passwords.
+func KeyPairs(chains [][][]byte, file []byte, passwords []string) ([]tls.Certificate, error) {
+	c, err := readVerified(file, passwords)
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +144,7 @@ func Pairs(chains [][][]byte, file []byte, passwords []string) ([]tls.Certificat
 		for _, chain := range chains {
 			if leaf, err := x509.ParseCertificate(chain[0]); err != nil {
 				why = fmt.Errorf("the key's certificate can't be read: %w", err)
-			} else if belongs(key, leaf) {
+			} else if keyMatches(key, leaf) {
 				out = append(out, tls.Certificate{Certificate: chain, PrivateKey: key, Leaf: leaf})
 			}
 		}
@@ -152,15 +155,15 @@ func Pairs(chains [][][]byte, file []byte, passwords []string) ([]tls.Certificat
 	return out, nil
 }
 
-func checked(file []byte, passwords []string) (content, error) {
+func readVerified(file []byte, passwords []string) (parsedFile, error) {
 	c, err := read(file, passwords)
-	if err == nil && c.intact != nil {
-		err = c.intact()
+	if err == nil && c.verifyChecksum != nil {
+		err = c.verifyChecksum()
 	}
 	return c, err
 }
 
-func belongs(key crypto.Signer, cert *x509.Certificate) bool {
+func keyMatches(key crypto.Signer, cert *x509.Certificate) bool {
 	public, ok := key.Public().(interface{ Equal(crypto.PublicKey) bool })
 	return ok && public.Equal(cert.PublicKey)
 }
@@ -181,9 +184,9 @@ func parseKey(der []byte) (crypto.Signer, error) {
 		"make a new one with keytool -genkeypair -keyalg RSA")
 }
 
-// unlocked returns the key that one of the passwords decrypts.
-func unlocked(passwords []string, decrypt func(password string) ([]byte, error)) (crypto.Signer, error) {
-	der, err := opened(passwords, decrypt)
+// decryptKey decrypts a private key with the first password that works, and parses the key.
+func decryptKey(passwords []string, decrypt func(password string) ([]byte, error)) (crypto.Signer, error) {
+	der, err := tryPasswords(passwords, decrypt)
 	if errors.Is(err, ErrPassword) {
 		return nil, fmt.Errorf("its key is encrypted, and %w", err)
 	} else if err != nil {
@@ -192,15 +195,15 @@ func unlocked(passwords []string, decrypt func(password string) ([]byte, error))
 	return parseKey(der)
 }
 
-// opened returns the ASN.1 sequence that one of the passwords decrypts. Now and then a wrong password yields a valid
-// padding, so the sequence must be whole too.
-func opened(passwords []string, decrypt func(password string) ([]byte, error)) ([]byte, error) {
+// tryPasswords calls decrypt with each password, and returns the first result that is a complete ASN.1 sequence. Checking the padding is
+// not enough, because a wrong password sometimes yields a valid padding.
+func tryPasswords(passwords []string, decrypt func(password string) ([]byte, error)) ([]byte, error) {
 	for _, p := range passwords {
 		plain, err := decrypt(p)
 		if err != nil && !errors.Is(err, ErrPassword) {
 			return nil, err
 		}
-		if der, ok := definite(plain); err == nil && ok && der[0] == 0x30 {
+		if der, ok := berToDER(plain); err == nil && ok && der[0] == 0x30 {
 			return der, nil
 		}
 	}

@@ -63,7 +63,7 @@ func TestStoresOfAnotherWriter(t *testing.T) {
 			given := []string{"wrong", password}
 			chains, err := Chains(file, given)
 			require.NoError(t, err)
-			pairs, err := Pairs(chains, file, given)
+			pairs, err := KeyPairs(chains, file, given)
 			require.NoError(t, err)
 			require.Len(t, pairs, 1)
 			require.Equal(t, want, pairs[0].Certificate)
@@ -135,7 +135,7 @@ func FuzzStores(f *testing.F) {
 		certs, err := Authorities(file, passwords())
 		require.Equal(t, err == nil, len(certs) > 0)
 		chains, _ := Chains(file, passwords())
-		pairs, _ := Pairs(chains, file, passwords())
+		pairs, _ := KeyPairs(chains, file, passwords())
 		for _, p := range pairs {
 			require.Equal(t, p.Certificate[0], p.Leaf.Raw)
 			require.Equal(t, p.Leaf.PublicKey, p.PrivateKey.(crypto.Signer).Public())
@@ -149,7 +149,7 @@ func FuzzEncryptedKeys(f *testing.F) {
 		f.Add(Blocks(string(sample(f, name)))[0].Bytes)
 	}
 	f.Fuzz(func(t *testing.T, der []byte) {
-		key, err := encryptedKey(der, []string{"key-secret"})
+		key, err := decryptPKCS8Key(der, []string{"key-secret"})
 		require.Equal(t, err == nil, key != nil)
 	})
 }
@@ -157,8 +157,8 @@ func FuzzEncryptedKeys(f *testing.F) {
 func FuzzBER(f *testing.F) {
 	f.Add([]byte("\x30\x80\xa0\x80\x24\x80\x04\x01a\x04\x81\x01b\x00\x00\x00\x00\x02\x01\x03\x00\x00"))
 	f.Fuzz(func(t *testing.T, ber []byte) {
-		if der, ok := definite(ber); ok {
-			again, _ := definite(der)
+		if der, ok := berToDER(ber); ok {
+			again, _ := berToDER(der)
 			require.Equal(t, der, again)
 			rest, err := asn1.Unmarshal(der, new(asn1.RawValue))
 			require.NoError(t, err)
