@@ -8,33 +8,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// ACLs lists the changes that a sync of a mirror's ACLs would make now.
-type ACLs struct {
+// ACLDiff lists the changes that a sync of a mirror's ACLs would make on the destination now. The admin API returns it, so that operators
+// can review the changes.
+type ACLDiff struct {
 	Mirror  string   `json:"mirror"`
 	Enabled bool     `json:"enabled"`
 	DryRun  bool     `json:"dry_run"`
 	Add     []string `json:"add"`
 	Remove  []string `json:"remove"`
-	// HeldBack are rules that wait until the topics they cover are STOPPED.
+	// HeldBack lists the ACLs that are not copied until the topics that they cover are STOPPED.
 	HeldBack []string `json:"held_back"`
-	InStep   int      `json:"in_step"` // rules that need nothing
-	// NotUnderstood is how many rules are of kinds this release doesn't know.
-	NotUnderstood int    `json:"not_understood"`
-	SourceError   string `json:"source_error,omitempty"` // if set, the comparison used the source's last known rules
-	// NotCopied are the source's rules whose principal the users file does not rename.
+	InSync   int      `json:"in_step"` // the number of ACLs that need no change
+	// NotUnderstood is the number of ACLs of kinds that this release doesn't support.
+	NotUnderstood int `json:"not_understood"`
+	// If SourceError is set, the comparison has used the source's last known ACLs.
+	SourceError string `json:"source_error,omitempty"`
+	// NotCopied lists the source's ACLs for whose principal the users file has no name on the destination.
 	NotCopied []string `json:"not_copied,omitempty"`
-	// Gains are the rules by which users would gain a right at the destination: its ALLOW rules, and the source's DENY rules.
+	// Gains lists the ACLs because of which users would have more rights on the destination than on the source. These are ALLOW rules of
+	// the destination, and DENY rules of the source.
 	Gains    []string          `json:"gains,omitempty"`
-	Problems []problem.Problem `json:"problems,omitempty"` // what follows from both
+	Problems []problem.Problem `json:"problems,omitempty"` // the problems that result from NotCopied and Gains
 }
 
 // ACLs compares a mirror's ACLs on both clusters without changing any.
-func (s *Service) ACLs(ctx context.Context, mirror string) (*ACLs, error) {
+func (s *Service) ACLs(ctx context.Context, mirror string) (*ACLDiff, error) {
 	if mirror == "" {
 		return nil, &Error{Kind: BadRequest, Cause: "no mirror is named", Remedy: "name it with --mirror"}
 	}
 	declared := false
-	for _, m := range s.Declared() {
+	for _, m := range s.DeclaredMirrors() {
 		declared = declared || m.Name == mirror
 	}
 	if !declared || s.o.ACLs == nil {

@@ -15,61 +15,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Verb names an operator's action.
+// Verb is the name of an action that an operator can request for mirrored partitions, such as a failover, a failback or a pause.
 type Verb string
 
 // These verbs change the state of partitions or mirrors.
 const (
-	Start   Verb = "start"
-	Stop    Verb = "stop"
-	Pause   Verb = "pause"
-	Resume  Verb = "resume"
-	Recover Verb = "recover"
-	Delete  Verb = "delete"
+	Failback Verb = "start"
+	Failover Verb = "stop"
+	Pause    Verb = "pause"
+	Resume   Verb = "resume"
+	Recover  Verb = "recover"
+	Delete   Verb = "delete"
 )
 
-// goals maps each verb to the state that it leads to.
-var goals = map[Verb]ledger.State{
-	Start: epoch.StateMirroring, Stop: epoch.StateStopped, Pause: epoch.StatePaused, Resume: epoch.StateMirroring,
+// goalStates maps each verb to the state that it leads to.
+var goalStates = map[Verb]ledger.State{
+	Failback: epoch.StateMirroring, Failover: epoch.StateStopped, Pause: epoch.StatePaused, Resume: epoch.StateMirroring,
 	Recover: "", Delete: epoch.StateStopped,
 }
 
-// Request is one verb on a selection.
+// Request is an operator's request to apply one action, such as a failover or a pause, to a selection of mirrored topics. It is the body of
+// POST /v1/commands.
 type Request struct {
 	Verb Verb `json:"verb"`
 	Selection
-	DiscardLocal bool `json:"discard_local,omitempty"` // start, recover: drop what the source lacks
-	// Now makes a stop skip catching up with the source.
+	// DiscardLocal lets a failback or a recover truncate records that the source doesn't have.
+	DiscardLocal bool `json:"discard_local,omitempty"`
+	// Now makes a failover skip catching up with the source.
 	Now bool `json:"now,omitempty"`
 	// WaitMillis is how long to wait for the verb to finish. With 0, the request only stores the commands.
 	WaitMillis int `json:"wait_ms,omitempty"`
-	// Poll continues to wait for an earlier request, and gives no new command.
+	// Poll makes the request only continue to wait for an earlier request, without storing new commands.
 	Poll bool   `json:"poll,omitempty"`
-	By   string `json:"by,omitempty"` // the requester, which is stored in the ledger
+	By   string `json:"by,omitempty"` // who made the request; stored in the ledger
 }
 
-func (r Request) by() ledger.Origin { return ledger.Origin{Verb: string(r.Verb), Who: r.By} }
+func (r Request) origin() ledger.Origin { return ledger.Origin{Verb: string(r.Verb), Who: r.By} }
 
 func (r Request) wait() time.Duration {
 	return time.Duration(min(max(r.WaitMillis, 0), int(MaxWait.Milliseconds()))) * time.Millisecond
 }
 
-// Result reports a verb's progress.
+// Result is the response to an operator's [Request], such as a failover. It says whether the action has finished or failed, overall and for
+// each selected partition.
 type Result struct {
-	Verb        Verb         `json:"verb"`
-	Done        bool         `json:"done"`
-	Failed      bool         `json:"failed"` // at least one partition can't finish without the operator
-	Partitions  []Outcome    `json:"partitions"`
-	*StopReport              // only of a stop
-	Groups      *GroupReport `json:"groups,omitempty"` // only of a stop that is done
+	Verb            Verb         `json:"verb"`
+	Done            bool         `json:"done"`
+	Failed          bool         `json:"failed"` // at least one partition can't finish without the operator
+	Partitions      []Outcome    `json:"partitions"`
+	*FailoverReport              // set only for a failover
+	Groups          *GroupReport `json:"groups,omitempty"` // set only for a failover that is over
 }
 
-// Outcome is one partition's part of a Result.
+// Outcome is the entry for one partition in a [Result]. It describes the partition, and says whether the operator's action is done, still
+// waiting or has failed for that partition.
 type Outcome struct {
 	Partition
-	Outcome string  `json:"outcome"` // done, waiting, failed
-	Text    string  `json:"text,omitempty"`
-	Verdict *Report `json:"report,omitempty"` // only of a stop that is done
+	Outcome      string        `json:"outcome"` // done, waiting, failed
+	Text         string        `json:"text,omitempty"`
+	Completeness *Completeness `json:"report,omitempty"` // set only once the partition's failover is done
 }
 
 // These are the values of Outcome.Outcome.
@@ -82,81 +86,81 @@ const (
 // MaxWait bounds [Request.WaitMillis].
 const MaxWait = 25 * time.Second
 
-// Command carries out a verb. Any error is an [*Error]. Some commands may have been stored before it, and repeating the
-// request stores the rest.
+// Command carries out an operator's request: it stores a command in the ledger for each selected partition, and waits for the outcomes. Any
+// error is an [*Error]. Some commands may have been stored before the error occurred. Repeating the request stores the rest.
 func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
-	if _, ok := goals[r.Verb]; !ok {
+	if _, ok := goalStates[r.Verb]; !ok {
 		return nil, &Error{
 			Kind:   BadRequest,
 			Cause:  fmt.Sprintf("unknown verb %q", r.Verb),
 			Remedy: "verbs are start, stop, pause, resume, recover, delete",
 		}
 	}
-	if r.DiscardLocal && r.Verb != Start && r.Verb != Recover {
+	if r.DiscardLocal && r.Verb != Failback && r.Verb != Recover {
 		return nil, &Error{Kind: BadRequest, Cause: "discard_local goes with start and recover only", Remedy: "leave it out"}
 	}
-	if r.Now && r.Verb != Stop {
+	if r.Now && r.Verb != Failover {
 		return nil, &Error{Kind: BadRequest, Cause: "now goes with stop only", Remedy: "leave it out"}
 	}
 
 	switch r.Verb {
-	case Stop:
-		return s.stop(ctx, r)
+	case Failover:
+		return s.failOver(ctx, r)
 	case Delete:
 		return s.delete(ctx, r)
 	}
 
-	r = s.named(r)
-	s.awaitEndings(ctx, r)
-	found, err := s.selected(ctx, r)
+	r = s.withDefaultMirror(r)
+	s.awaitEntryRemoval(ctx, r)
+	found, err := s.selectPartitions(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	found = r.concerned(found)
-	if err := s.allowed(r, found); err != nil {
+	found = r.withoutAlreadyMirroring(found)
+	if err := s.checkAllowed(r, found); err != nil {
 		return nil, err
 	}
 
 	seqs := map[string]int64{}
 	if !r.Poll {
-		if err := s.revive(ctx, r, found); err != nil {
+		if err := s.undeleteMirrors(ctx, r, found); err != nil {
 			return nil, err
 		}
 		if err := s.acceptLosses(ctx, r, found); err != nil {
 			return nil, err
 		}
-		seqs, err = s.write(ctx, r, r.withoutBroken(found), s.o.Now())
+		seqs, err = s.writeCommands(ctx, r, r.withoutBroken(found), s.o.Now())
 		if err != nil {
 			return nil, err
 		}
 	}
 
-	// A poll does this too, because a deletion that was noticed meanwhile has removed the commands.
-	if err := s.recall(ctx, r); err != nil {
+	// A poll writes these commands too, because a topic deletion that was detected in the meantime has removed the topic's commands.
+	if err := s.failBackRetired(ctx, r); err != nil {
 		return nil, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()
-	return s.await(ctx, r, found, seqs), nil
+	return s.awaitOutcomes(ctx, r, found, seqs), nil
 }
 
-// unknown returns a function that lists the partitions of a destination topic that the ledger lacks. That lets a
-// configured mirror take over such a topic with start --discard-local. For other verbs it returns nil.
-func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
-	twoSites := s.o.Left != nil
+// unregisteredLookup returns a function that lists the partitions of a destination topic that is not in the ledger. With that list,
+// `failback --discard-local` lets a configured mirror take such a topic over. For other verbs, unregisteredLookup returns nil.
+func (s *Service) unregisteredLookup(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
+	twoSites := s.o.FailedOverTopics != nil
 	switch {
-	case r.Verb != Start:
+	case r.Verb != Failback:
 		return nil
 	case r.Mirror == "" && !twoSites:
-		// The request names no mirror to take the topic over, and there is no second site whose ledger could name one.
+		// The request names no mirror to take the topic over, and there is no second site whose ledger could supply the mirror's name.
 		return nil
 	case s.o.PartitionCount == nil:
 		// This service has no way to look a topic up on the destination.
 		return nil
 	}
 	return func(topic string) ([]*ledger.Partition, error) {
-		if s.taker(r, topic) == "" {
+		if s.adoptingMirror(r, topic) == "" {
 			return nil, nil
 		}
 		n, err := s.o.PartitionCount(ctx, topic)
@@ -167,9 +171,10 @@ func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledge
 				Remedy: "run it again",
 			}
 		}
-		// The note of a deletion counts only while the topic is absent. A later topic of that name may have other partitions.
+		// The ledger's note about a deleted topic applies only while the topic doesn't exist. A later topic of the same name may have a
+		// different number of partitions.
 		if n == 0 && !r.DiscardLocal {
-			return s.retired(Selection{Mirror: r.Mirror, Topics: []string{topic}}), nil
+			return s.retiredPartitions(Selection{Mirror: r.Mirror, Topics: []string{topic}}), nil
 		}
 		var out []*ledger.Partition
 		for p := range n {
@@ -179,34 +184,39 @@ func (s *Service) unknown(ctx context.Context, r Request) func(string) ([]*ledge
 	}
 }
 
-// begun reports whether the partition's newest command comes from this verb and is still pending or in effect. A verb stores a
-// command in the ledger for each partition. The partition's owner, the instance that mirrors it, handles the command, and stores its
-// sequence number and the new state in the partition's ledger record.
-func begun(v Verb, p *ledger.Partition) bool {
+// hasBegun reports whether the partition's newest command comes from verb v, and is still pending or in effect. A verb stores a command in
+// the ledger for each partition. The instance that mirrors the partition handles the command, and then stores the command's sequence number
+// with the partition's new state.
+func hasBegun(v Verb, p *ledger.Partition) bool {
 	c := p.Command
 	if c == nil || c.By.Verb != string(v) {
 		return false
 	}
 	if p.Record == nil || c.Seq > p.Record.CommandSeq {
-		// No owner is known to have handled the command.
+		// The ledger doesn't show that any instance has handled the command, so the command is pending.
 		return true
 	}
-	// The owner has handled it. It is in effect if the partition is to reach the verb's goal, and a recover has no goal.
-	return v == Recover || p.Record.Desired == goals[v]
+	// The command has been handled. It is still in effect if the partition's desired state is the verb's goal. A recover has no goal, so it
+	// is always considered in effect.
+	return v == Recover || p.Record.Desired == goalStates[v]
 }
 
-// concerned leaves out of a start or a resume the partitions that mirror already, if others of their topic don't: they
-// were added meanwhile. A start that names no topics also leaves out whole topics, such as one that was created on the
-// other cluster during an outage. Paused partitions follow too, so they stay as they are. A selection with nothing to do stays whole.
-func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
-	if r.Verb != Start && r.Verb != Resume {
+// withoutAlreadyMirroring removes from a failback or a resume the partitions that are already being mirrored:
+//
+//   - It removes such a partition if other partitions of its topic are not being mirrored. The partition was then added in the meantime.
+//   - For a failback that names no topics, it also removes whole topics, such as a topic that was created on the other cluster during an
+//     outage. Such a failback treats paused partitions as mirrored, so they stay paused.
+//
+// If no partition would remain, the selection is returned unchanged.
+func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Partition {
+	if r.Verb != Failback && r.Verb != Resume {
 		return found
 	}
-	startsAll := r.Verb == Start && len(r.Topics) == 0
+	failsBackAll := r.Verb == Failback && len(r.Topics) == 0
 	mirrorsAlready := func(p *ledger.Partition) bool {
 		st := stateOf(p)
-		if r.goesOn(p) {
-			// The request repeats a verb that is already at work on this partition, or lets its alignment go on with --discard-local.
+		if r.continues(p) {
+			// The request repeats a verb that has already begun on this partition, or lets its log alignment continue with --discard-local.
 			// The partition stays selected in any state, so that the request waits for it and reports its outcome.
 			return false
 		}
@@ -214,15 +224,15 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 		case epoch.StateMirroring, epoch.StateLogAlignment, epoch.StateEpochFencing:
 			return true
 		case epoch.StatePaused, epoch.StatePausing:
-			// A start that names no topics leaves paused partitions as they are.
-			return startsAll
+			// A failback that names no topics leaves paused partitions as they are.
+			return failsBackAll
 		}
 		return false
 	}
 
 	mayLeaveOut := map[string]bool{} // by topic
 	for _, p := range found {
-		mayLeaveOut[p.Topic] = mayLeaveOut[p.Topic] || !mirrorsAlready(p) || startsAll
+		mayLeaveOut[p.Topic] = mayLeaveOut[p.Topic] || !mirrorsAlready(p) || failsBackAll
 	}
 	rest := slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool { return mayLeaveOut[p.Topic] && mirrorsAlready(p) })
 	if len(rest) == 0 {
@@ -231,17 +241,18 @@ func (r Request) concerned(found []*ledger.Partition) []*ledger.Partition {
 	return rest
 }
 
-// allowed refuses a verb unless every selected partition is in a suitable state or has already begun that verb. Broken
-// partitions refuse it only if nothing else is selected: they say nothing about whether the operator has selected well.
-func (s *Service) allowed(r Request, found []*ledger.Partition) error {
-	if err := s.switchAllows(r, found); err != nil {
+// checkAllowed refuses the request unless every selected partition is in a suitable state for the verb, or has already begun that verb.
+// FAILED and unreadable partitions cause a refusal only if no other partition is selected, because their state doesn't indicate that the
+// operator's selection is wrong.
+func (s *Service) checkAllowed(r Request, found []*ledger.Partition) error {
+	if err := s.checkSwitchAllows(r, found); err != nil {
 		return err
 	}
 
 	var fits func(ledger.State) bool
 	var remedy problem.Text
 	switch r.Verb {
-	case Start:
+	case Failback:
 		fits = func(st ledger.State) bool { return epoch.CanStart(st) }
 		remedy = problem.Say("a failback needs every selected partition STOPPED: select less, or run %s first; PAUSED ones go on with %s",
 			r.Command("failover"), r.Command("resume"))
@@ -252,7 +263,7 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	case Resume:
 		fits = func(st ledger.State) bool { return epoch.CanResume(st) }
 		remedy = problem.Say("resume needs every selected partition PAUSED: STOPPED ones take %s", r.Command("failback"))
-	case Stop:
+	case Failover:
 		fits = func(st ledger.State) bool { return st != stateUnreadable && st != epoch.StateUnknown }
 		remedy.Words = "the ledger entries of these can't be read: see docs/troubleshooting.md, \"The ledger topic is lost or unreadable\""
 	default:
@@ -261,17 +272,18 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	}
 
 	var bad []string
-	brokenOnes := 0 // among bad
+	brokenOnes := 0 // the number of FAILED or unreadable partitions in bad
 	for _, p := range found {
-		if st := stateOf(p); !fits(st) && !r.goesOn(p) {
-			bad = append(bad, name(p)+" "+string(st))
-			if broken(p) {
+		if st := stateOf(p); !fits(st) && !r.continues(p) {
+			bad = append(bad, partitionName(p)+" "+string(st))
+			if isBroken(p) {
 				brokenOnes++
 			}
 		}
 	}
 
-	// A healthy partition in the wrong state refuses the verb. Broken ones do so only if the verb would have nothing else to act on.
+	// One healthy partition in the wrong state causes a refusal. Broken partitions cause a refusal only if all selected partitions are
+	// broken.
 	healthyInWrongState := len(bad) > brokenOnes
 	allBroken := brokenOnes > 0 && brokenOnes == len(found)
 	if healthyInWrongState || allBroken {
@@ -287,27 +299,27 @@ func (s *Service) allowed(r Request, found []*ledger.Partition) error {
 	return nil
 }
 
-// needed reports whether the partition needs a new command. It needs none if it has reached the verb's goal, or if the
-// same command is under way.
-func (r Request) needed(p *ledger.Partition) bool {
+// needsCommand reports whether the request must store a new command for the partition. No command is needed if the partition has reached
+// the verb's goal, or if the same command is already under way.
+func (r Request) needsCommand(p *ledger.Partition) bool {
 	c := p.Command
 	if p.Record == nil {
-		// There is no state to go by, so only a stored command that asks for the same makes a new one needless.
+		// The ledger has no state for the partition. So a new command is needed unless an identical command is already stored.
 		return c == nil || c.By.Verb != string(r.Verb) || c.DiscardLocal != r.DiscardLocal
 	}
 
 	if p.Pending() && r.Verb == Recover && c.Desired != "" {
-		// A partition has only one command, so a recover would make it lose the goal of the pending one.
+		// A partition has only one command at a time, so a recover would overwrite the pending command and its goal.
 		return false
 	}
 	if p.Pending() {
-		if c.By.Verb != string(r.Verb) || c.DiscardLocal != r.discards(p) {
-			// The command that the owner has yet to handle comes from another verb, or differs in whether it may discard records.
-			// Without a new command, the owner would carry out that one instead of this request.
+		if c.By.Verb != string(r.Verb) || c.DiscardLocal != r.mayDiscard(p) {
+			// The pending command comes from another verb, or differs in whether it may discard records. Without a new command, the pending
+			// command would be carried out instead of this request.
 			return true
 		}
-		// The same command is under way. A stop with CatchUp first copies the source's remaining records, so a stop that is to happen
-		// now must replace it.
+		// The same command is under way. But a failover with CatchUp first copies the source's remaining records, so a request for an
+		// immediate failover must replace that command.
 		return r.Now && c.CatchUp
 	}
 
@@ -316,7 +328,7 @@ func (r Request) needed(p *ledger.Partition) bool {
 		return st == epoch.StateFailed
 	}
 	switch {
-	case st == goals[r.Verb] && p.Record.Desired == goals[r.Verb]:
+	case st == goalStates[r.Verb] && p.Record.Desired == goalStates[r.Verb]:
 		// The partition has reached the goal, and is to stay there.
 		return false
 	case st == epoch.StateFailed:
@@ -324,40 +336,42 @@ func (r Request) needed(p *ledger.Partition) bool {
 		return true
 	}
 	// The partition needs no command if it is on its way to the goal, and its newest command comes from this verb.
-	return p.Record.Desired != goals[r.Verb] || c == nil || c.By.Verb != string(r.Verb)
+	return p.Record.Desired != goalStates[r.Verb] || c == nil || c.By.Verb != string(r.Verb)
 }
 
-// write stores the needed commands and returns their sequence numbers by partition.
-func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partition, now time.Time) (map[string]int64, error) {
+// writeCommands stores a command in the ledger for each partition that needs one, and returns the commands' sequence numbers by partition.
+func (s *Service) writeCommands(ctx context.Context, r Request, found []*ledger.Partition, now time.Time) (map[string]int64, error) {
 	seqs := map[string]int64{}
 	var cs []ledger.Command
 	for _, p := range found {
-		if !r.needed(p) {
+		if !r.needsCommand(p) {
 			continue
 		}
 		c := ledger.Command{
-			Mirror: cmp.Or(mirrorOf(p), s.taker(r, p.Topic)), Topic: p.Topic, Partition: p.Partition, Desired: goals[r.Verb],
-			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.discards(p),
-			CatchUp: r.Verb == Stop && !r.Now, By: r.by(), At: now.UTC(),
+			Mirror: cmp.Or(mirrorOf(p), s.adoptingMirror(r, p.Topic)), Topic: p.Topic, Partition: p.Partition, Desired: goalStates[r.Verb],
+			Seq: now.UnixMilli(), Recover: r.Verb == Recover, DiscardLocal: r.mayDiscard(p),
+			CatchUp: r.Verb == Failover && !r.Now, By: r.origin(), At: now.UTC(),
 		}
 		if s.o.View.WritesBlocked(p) && p.Mark() > 0 {
-			// A switch keeps the partition read-only, because its clients write to the other cluster. Without the switch's mark, the
-			// partition would take writes while this command waits, and if the command is refused.
+			// A switch keeps the partition read-only, because its clients write to the other cluster. The new command must carry over the
+			// switch's sequence number. Otherwise the partition would accept writes while the command is pending, and after the command is
+			// refused.
 			c.By.Mark = p.Mark()
 		}
-		// The owner ignores a command whose number is not above that of the last one it has handled. The clock alone doesn't ensure
-		// a higher number, because an instance whose clock is ahead may have given the earlier commands.
+		// The instance that mirrors the partition ignores a command unless its sequence number is higher than that of the last handled
+		// command. The clock alone doesn't ensure a higher number, because an instance whose clock is ahead may have stored the earlier
+		// commands.
 		if p.Record != nil {
 			c.Seq = max(c.Seq, p.Record.CommandSeq+1)
 		}
 		if p.Command != nil {
 			c.Seq = max(c.Seq, p.Command.Seq+1)
 		}
-		seqs[name(p)] = c.Seq
+		seqs[partitionName(p)] = c.Seq
 		cs = append(cs, c)
 	}
 
-	if err := s.store(ctx, cs); err != nil {
+	if err := s.storeCommands(ctx, cs); err != nil {
 		return nil, &Error{
 			Kind:   Unavailable,
 			Cause:  fmt.Sprintf("not all commands could be stored in the ledger: %v", err),
@@ -367,13 +381,13 @@ func (s *Service) write(ctx context.Context, r Request, found []*ledger.Partitio
 	return seqs, nil
 }
 
-// store writes commands and waits until the view shows them, because a later
-// poll knows only the view.
-func (s *Service) store(ctx context.Context, cs []ledger.Command) error {
+// storeCommands writes commands to the ledger, and waits until this instance's copy of the ledger contains them. A later poll relies on
+// that copy alone.
+func (s *Service) storeCommands(ctx context.Context, cs []ledger.Command) error {
 	if err := s.o.Writer.PutCommands(ctx, cs...); err != nil {
 		return err
 	}
-	// The open transaction of an owner that was killed hides them until it is aborted.
+	// If a killed instance has left a transaction open in the ledger, the commands can't be read until that transaction is aborted.
 	ctx, cancel := context.WithTimeout(ctx, MaxWait)
 	defer cancel()
 	for _, c := range cs {
@@ -384,12 +398,12 @@ func (s *Service) store(ctx context.Context, cs []ledger.Command) error {
 	return nil
 }
 
-// await waits until every partition is done or failed, or ctx ends.
-func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partition, seqs map[string]int64) *Result {
+// awaitOutcomes waits until the verb is done or has failed for every partition, or until ctx ends.
+func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.Partition, seqs map[string]int64) *Result {
 	for {
 		changed := s.o.View.Changed()
 		now := make([]*ledger.Partition, 0, len(found))
-		left := 0
+		waiting := 0
 		failed := false
 		deleted := false // a partition has lost its ledger entry since it was selected
 		outs := make([]Outcome, len(found))
@@ -397,29 +411,30 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 		for i, p := range found {
 			cur := s.o.View.Partition(p.Topic, p.Partition)
 			if cur == nil {
-				// The partition has no ledger entry yet, or its topic was deleted. After a deletion, waiting would not help, and
-				// the next poll selects without the topic.
+				// The partition has no ledger entry yet, or its topic was deleted. After a deletion, waiting would not help. The next poll
+				// no longer selects the topic.
 				cur = p
 				deleted = deleted || p.Record != nil
 			}
 			now = append(now, cur)
-			o, text := outcome(r.Verb, cur, seqs[name(p)])
+			o, text := outcome(r.Verb, cur, seqs[partitionName(p)])
 			if _, asked := orphans[p.Topic]; !asked {
-				orphans[p.Topic] = s.orphaned(r, p.Topic)
+				orphans[p.Topic] = s.orphanRefusal(r, p.Topic)
 			}
-			// What befalls a whole topic is told once, whether or not a partition's owner has already refused the command in
-			// its own words. Two texts would read as two troubles, and the second one's remedy would fail after the first's.
+			// If the source has deleted the topic, all its partitions get the same text, even those whose command was already refused with
+			// another text. Two texts would look like two problems, and the second text's remedy would fail after the first remedy had been
+			// applied.
 			if why := orphans[p.Topic]; why != "" && o != OutcomeDone {
 				o, text = OutcomeFailed, why
 			}
 			outs[i] = Outcome{Outcome: o, Text: text}
 			failed = failed || o == OutcomeFailed
 			if o == OutcomeWaiting {
-				left++
+				waiting++
 			}
 		}
 
-		if left > 0 && !deleted && ctx.Err() == nil {
+		if waiting > 0 && !deleted && ctx.Err() == nil {
 			turn.Wait(ctx, changed)
 			continue
 		}
@@ -430,11 +445,12 @@ func (s *Service) await(ctx context.Context, r Request, found []*ledger.Partitio
 		for i, d := range s.describe(dctx, now) {
 			outs[i].Partition = d
 		}
-		return &Result{Verb: r.Verb, Done: left == 0 && !failed, Failed: failed, Partitions: outs}
+		return &Result{Verb: r.Verb, Done: waiting == 0 && !failed, Failed: failed, Partitions: outs}
 	}
 }
 
-// outcome returns a partition's outcome and its explanation. seq is the command that the owner must have handled, or 0.
+// outcome returns the outcome of verb v for a partition, and a text that explains it. seq is the sequence number of the command that must
+// have been handled first, or 0 if the request has stored no command.
 func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	if p.Record == nil {
 		if p.Err != nil {
@@ -444,20 +460,21 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	}
 	r := p.Record
 	if p.Command != nil && p.Command.By.Verb == string(v) {
-		// A poll or a repeated request has written no command, and waits for the one that the same verb has stored.
+		// A poll or a repeated request has stored no command. It waits for the command that an earlier request with the same verb has
+		// stored.
 		seq = max(seq, p.Command.Seq)
 	}
 
 	if seq > r.CommandSeq {
-		// The owner has yet to handle the command, so the partition's state says nothing about it.
-		if v == Start && p.Live != nil {
-			// If this instance owns the partition, it may know what holds the start up.
+		// The command has not been handled yet, so the partition's state doesn't show the command's outcome.
+		if v == Failback && p.Live != nil {
+			// If this instance mirrors the partition, it may have the reason why the failback is waiting.
 			if st, ok := p.Live.Status(); ok && st.Error != "" {
 				return OutcomeWaiting, st.Error
 			}
 		}
-		if catchesUp(p) {
-			return OutcomeWaiting, "" // its description says so
+		if isCatchingUp(p) {
+			return OutcomeWaiting, "" // No text is needed, because Partition.CatchingUp gives the reason.
 		}
 		return OutcomeWaiting, "the instance that mirrors it has not handled the command yet"
 	}
@@ -466,7 +483,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 		// The partition got no command, so the verb will not move it out of FAILED.
 		return OutcomeFailed, r.Error
 	}
-	if c := p.Command; c != nil && overtakes(c, r, v, seq) {
+	if c := p.Command; c != nil && supersedes(c, r, v, seq) {
 		return OutcomeFailed, fmt.Sprintf("overtaken by `%s`", c.By.Named(Verb(c.By.Verb).Name()))
 	}
 
@@ -476,40 +493,42 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 			return OutcomeFailed, r.Error
 		}
 		return OutcomeDone, ""
-	case st == goals[v]:
+	case st == goalStates[v]:
 		return OutcomeDone, ""
 	case st == epoch.StateFailed:
 		return OutcomeFailed, r.Error
-	case v == Start && st == epoch.StateStopped && r.Error != "":
-		// The owner has refused the start. The partition stays STOPPED, and its record has the reason.
+	case v == Failback && st == epoch.StateStopped && r.Error != "":
+		// The instance that mirrors the partition has refused the failback. The partition stays STOPPED, and its ledger entry contains the
+		// reason.
 		return OutcomeFailed, r.Error
 	}
 	return OutcomeWaiting, ""
 }
 
-// overtakes reports whether c, the newest command of the partition with ledger record r, has taken the place of verb v. The caller
-// then reports v as failed, instead of waiting for a state that will not come. seq is the sequence number of v's own command, or 0 if
-// none is known.
-func overtakes(c *ledger.Command, r *ledger.PartitionState, v Verb, seq int64) bool {
+// supersedes reports whether a partition's newest command c has replaced the command of verb v. The caller then reports v as failed,
+// instead of waiting for a state that will never be reached. r is the partition's state in the ledger. seq is the sequence number of v's
+// own command, or 0 if unknown.
+func supersedes(c *ledger.Command, r *ledger.PartitionState, v Verb, seq int64) bool {
 	switch {
-	case c.Seq <= r.CommandSeq && r.Desired == goals[v] && r.State == goals[v]:
-		// The owner has handled c, and the partition still stands at v's goal. A command that was refused has overtaken nothing.
+	case c.Seq <= r.CommandSeq && r.Desired == goalStates[v] && r.State == goalStates[v]:
+		// c has been handled, and the partition is still in v's goal state. A command that was refused has replaced nothing.
 		return false
 	case c.By.Verb == string(v):
-		// A verb doesn't overtake itself, because repeating it continues the first run.
+		// A verb doesn't supersede itself, because repeating the verb continues its first run.
 		return false
 	case seq > 0 && c.Seq > seq:
-		// Another verb has given its command after v.
+		// Another verb has stored its command after v's command.
 		return true
 	case seq == 0 && v != Recover:
-		// There is no sequence number to compare, so c overtakes v if it asks for another state. That doesn't apply if v or c is a
-		// recover, which asks for no state.
-		return cmp.Or(c.Desired, goals[v]) != goals[v]
+		// There is no sequence number to compare, so c supersedes v if c has a different goal state. That doesn't apply if v or c is a
+		// recover, which has no goal state.
+		return cmp.Or(c.Desired, goalStates[v]) != goalStates[v]
 	}
 	return false
 }
 
-// delete marks a mirror as deleted. Its partitions' records stay, because their pairs say how much both clusters share.
+// delete marks a mirror as deleted. Its partitions' entries stay in the ledger, because their last mirrored epochs and offsets show which
+// records both clusters share.
 func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	if len(r.Topics) > 0 || r.Regex != "" {
 		return s.deleteTopics(ctx, r)
@@ -526,7 +545,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	var bad []string
 	for _, p := range found {
 		if st := stateOf(p); !epoch.CanDelete(st) {
-			bad = append(bad, name(p)+" "+string(st))
+			bad = append(bad, partitionName(p)+" "+string(st))
 		}
 	}
 	if len(bad) > 0 {
@@ -538,7 +557,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 			"%s first", problem.Run("failover --mirror", r.Mirror, "--all"))
 	}
 
-	for _, p := range s.o.View.All() { // its waves end with it
+	for _, p := range s.o.View.All() { // The mirror's waves are deleted with it, so their partitions are checked too.
 		wave := mirrorOf(p)
 		if wave == r.Mirror || wavenote.MirrorOf(s.o.View, wave) != r.Mirror || ledger.IsDrillTopic(p.Topic) {
 			continue
@@ -547,7 +566,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 			return nil, Error{
 				Kind:  Refused,
 				Cause: fmt.Sprintf("wave %s of mirror %s has partitions that are not STOPPED", wave, r.Mirror),
-				Where: []string{name(p) + " " + string(stateOf(p))},
+				Where: []string{partitionName(p) + " " + string(stateOf(p))},
 			}.Advise(
 				"switch it first; %s shows where each wave is", problem.Run("status"))
 		}
@@ -555,7 +574,7 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	}
 
 	if old := s.o.View.MirrorSettings(r.Mirror); !r.Poll && (old == nil || !old.Deleted) {
-		if err := s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) { m.Deleted = true }); err != nil {
+		if err := s.updateSettings(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) { m.Deleted = true }); err != nil {
 			return nil, err
 		}
 	}
@@ -567,9 +586,9 @@ func (s *Service) delete(ctx context.Context, r Request) (*Result, error) {
 	return res, nil
 }
 
-// revive undoes a mirror's deletion when one of its partitions is started again.
-func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partition) error {
-	if r.Verb != Start {
+// undeleteMirrors undoes the deletion of each mirror that has a partition in a failback request.
+func (s *Service) undeleteMirrors(ctx context.Context, r Request, found []*ledger.Partition) error {
+	if r.Verb != Failback {
 		return nil
 	}
 	mirrors := map[string]bool{}
@@ -579,14 +598,14 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	}
 	for m := range mirrors {
 		if old := s.o.View.MirrorSettings(m); old != nil && old.Deleted {
-			if !slices.ContainsFunc(s.Declared(), func(x Mirror) bool { return x.Name == m }) {
+			if !slices.ContainsFunc(s.DeclaredMirrors(), func(x Mirror) bool { return x.Name == m }) {
 				return &Error{
 					Kind:   Refused,
 					Cause:  fmt.Sprintf("mirror %s was deleted, and this instance's configuration does not declare it", m),
 					Remedy: "declare it under mirrors and restart, then run this again",
 				}
 			}
-			if err := s.change(ctx, m, r.By, func(x *ledger.MirrorSettings) { x.Deleted = false }); err != nil {
+			if err := s.updateSettings(ctx, m, r.By, func(x *ledger.MirrorSettings) { x.Deleted = false }); err != nil {
 				return err
 			}
 		}
@@ -594,8 +613,8 @@ func (s *Service) revive(ctx context.Context, r Request, found []*ledger.Partiti
 	return nil
 }
 
-// change applies f to a mirror's settings and stores them.
-func (s *Service) change(ctx context.Context, mirror, by string, f func(*ledger.MirrorSettings)) error {
+// updateSettings applies f to a mirror's settings, and stores the result in the ledger.
+func (s *Service) updateSettings(ctx context.Context, mirror, by string, f func(*ledger.MirrorSettings)) error {
 	m := &ledger.MirrorSettings{Name: mirror}
 	if old := s.o.View.MirrorSettings(mirror); old != nil {
 		m = old.Clone()

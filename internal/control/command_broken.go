@@ -7,54 +7,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// broken reports whether a partition needs a repair before most verbs can do anything for it.
-func broken(p *ledger.Partition) bool {
+// isBroken reports whether a partition is FAILED or has an unreadable ledger entry. Most verbs can do nothing for such a partition until it
+// is repaired.
+func isBroken(p *ledger.Partition) bool {
 	st := stateOf(p)
 	return st == stateUnreadable || st == epoch.StateFailed
 }
 
-// withoutBroken returns the partitions that get a command. A FAILED one gets it only to try again. A stop doesn't use this
-// function, and gives broken partitions a command too.
+// withoutBroken returns found without the broken partitions that must not get a command. A FAILED partition stays in the list only if the
+// request is a retry. A failover doesn't use this function, and stores commands for broken partitions too.
 func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 	return slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
 		if p.Err != nil {
 			// The partition is left out. Its ledger entry can't be read, so the instance that mirrors it would not obey a command.
 			return true
 		}
-		// A FAILED partition is left out, unless the request is a recover, or tries again what has failed there.
-		return broken(p) && r.Verb != Recover && !r.goesOn(p)
+		// A FAILED partition is left out, unless the request is a recover, or retries the verb that has failed on the partition.
+		return isBroken(p) && r.Verb != Recover && !r.continues(p)
 	})
 }
 
-// goesOn reports whether the request continues what a partition has begun, so that the partition's state is no reason to refuse it.
-// That holds if its newest command comes from the same verb. It also holds for a start with --discard-local on a named topic, if the
-// alignment needs that flag to cut records which only the destination has.
-func (r Request) goesOn(p *ledger.Partition) bool {
-	if begun(r.Verb, p) {
+// continues reports whether the request continues work that has already begun on the partition. The partition's state is then no reason to
+// refuse the request. There are two cases:
+//
+//   - The partition's newest command comes from the same verb.
+//   - The request is a failback of named topics with --discard-local, and the log alignment needs that flag to truncate records that only
+//     the destination has.
+func (r Request) continues(p *ledger.Partition) bool {
+	if hasBegun(r.Verb, p) {
 		return true
 	}
 	st := stateOf(p)
-	discardsNamedTopics := r.Verb == Start && r.DiscardLocal && len(r.Topics) > 0
+	discardsNamedTopics := r.Verb == Failback && r.DiscardLocal && len(r.Topics) > 0
 	if !discardsNamedTopics || p.Record == nil {
 		return false
 	}
 	switch st {
 	case epoch.StateFailed:
-		// The request helps only if the alignment has failed on records of the destination that are not known to be the source's.
+		// The request helps only if the log alignment has failed because the destination has records that are not known to come from the
+		// source.
 		return p.Record.Causes.OwnRecords
 	case epoch.StateLogAlignment:
-		// The ledger has an entry for the partition, but copying has not begun. Clients may have written to the destination's topic
-		// since that entry was made, and the alignment may cut their records only with --discard-local.
+		// The ledger has an entry for the partition, but copying has not begun. Clients may have written to the destination's topic since
+		// that entry was made. The log alignment may truncate their records only with --discard-local.
 		return !p.Record.Begun()
 	}
 	return false
 }
 
-// Over reports whether waiting longer changes nothing. One partition's failure doesn't end a verb for the others.
-func (r *Result) Over() bool {
-	// Only the result of a stop has a StopReport. While that stop still lists the source's topics, it may find more partitions to
-	// wait for.
-	listing := r.StopReport != nil && r.Listing
+// IsFinal reports whether waiting longer would not change the result. A result with a failed partition is not final while other partitions
+// are still waiting.
+func (r *Result) IsFinal() bool {
+	// Only the result of a failover has a FailoverReport. While the failover is still listing the source's topics, it may find more
+	// partitions to wait for.
+	listing := r.FailoverReport != nil && r.Listing
 	waits := listing || slices.ContainsFunc(r.Partitions, func(o Outcome) bool { return o.Outcome == OutcomeWaiting })
 	return r.Done || (r.Failed && !waits)
 }

@@ -1,6 +1,6 @@
-// Package control lets an operator select, describe and change mirror partitions, from any instance. A verb becomes a
-// [ledger.Command] for each partition. The partition's owner acts on it, and the ledger shows when it is done.
-// Repeating a verb continues the first run.
+// Package control lets an operator select, describe and change mirrored partitions, through any instance. An operator's action, called a
+// verb, is stored in the ledger as one [ledger.Command] for each partition. The instance that mirrors the partition carries the command
+// out, and the ledger shows when it is done. Repeating a verb continues its first run.
 package control
 
 import (
@@ -11,65 +11,71 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Options configures a [Service]. View, Writer and ID are required, and all functions may be nil.
+// Options holds what a [Service] needs to handle operators' requests: access to the ledger, and functions that query the instance's running
+// mirrors. View, Writer and ID are required. All functions may be nil.
 type Options struct {
 	View   *ledger.View
 	Writer *ledger.Writer
-	ID     string // of this instance
-	// Mirrors are those that this instance's configuration declares.
+	ID     string // this instance's id
+	// Mirrors lists the mirrors that this instance's configuration declares.
 	Mirrors []Mirror
-	// RunsMirrors says that this instance runs them, so a stop can have their
-	// sources asked even before the instance is registered.
+	// RunsMirrors is true if this instance runs the declared mirrors. A failover can then have their sources checked for new topics even
+	// before the instance is registered in the ledger.
 	RunsMirrors bool
-	// UncleanElections reports whether a topic is mirrored with support for unclean leader elections. By default none
-	// is.
+	// UncleanElections reports whether a topic is mirrored with support for unclean leader elections. By default, no topic is.
 	UncleanElections func(mirror, topic string) bool
-	// MaxBytesPerSecond returns a mirror's configured limit. By default there is none.
+	// MaxBytesPerSecond returns a mirror's configured rate limit. By default, there is no limit.
 	MaxBytesPerSecond func(mirror string) int64
-	// Ends returns the physical high watermarks of destination topics, by topic and partition. The service needs them
-	// for partitions that clients write to.
-	Ends func(ctx context.Context, topics []string) map[string]map[int32]int64
-	// PartitionCount returns the number of partitions of a destination topic that the ledger doesn't know yet.
+	// HighWatermarks returns the high watermarks of destination topics as the brokers report them, by topic and partition. The service
+	// needs them for partitions that clients write to.
+	HighWatermarks func(ctx context.Context, topics []string) map[string]map[int32]int64
+	// PartitionCount returns the number of partitions of a destination topic that is not in the ledger yet.
 	PartitionCount func(ctx context.Context, topic string) (int32, error)
-	// Left is set in an installation at two sites. It returns the topics that the other cluster has taken over from this one.
-	Left func(context.Context) ([]string, error)
-	// LeftAt is set with Left. It returns the offset below which the other cluster has this one's records.
-	LeftAt func(topic string, partition int32) int64
-	// LeftWith returns the mirror or the wave with which a topic has failed over there, or "". It is set if Left is.
-	LeftWith func(topic string) string
-	// Topics returns the topics that this instance knows not to be mirrored, with the reasons, and the number that it
-	// has left out of the list.
-	Topics func() (rows []Topic, left int)
-	// Unselected reports whether topics.include no longer matches a partition's topic, so that no instance mirrors it.
+	// FailedOverTopics returns the topics that have failed over from this cluster to the other cluster. It is set only in an installation
+	// at two sites.
+	FailedOverTopics func(context.Context) ([]string, error)
+	// FailoverOffset returns the offset at which a partition failed over to the other cluster. The other cluster has this cluster's records
+	// below that offset. The function is set whenever FailedOverTopics is set.
+	FailoverOffset func(topic string, partition int32) int64
+	// FailoverMirror returns the name of the mirror or wave with which a topic has failed over to the other cluster, or "". The function is
+	// set whenever FailedOverTopics is set.
+	FailoverMirror func(topic string) string
+	// UnmirroredTopics returns the topics that this instance has found not to be mirrored, with the reasons. It also returns the number of
+	// further such topics that the list omits.
+	UnmirroredTopics func() (rows []UnmirroredTopic, left int)
+	// Unselected reports whether topics.include no longer matches a partition's topic, so that no instance mirrors the partition.
 	Unselected func(r *ledger.PartitionState) bool
-	// SourceAway returns when and why a mirror's source stopped answering this instance. The time is zero while the
-	// source answers.
-	SourceAway func(mirror string) (since time.Time, why string)
-	// SourceEnd returns the last known end of a partition's source. It reports whether that end is current, and whether
-	// this instance should be measuring it. By default the partition's live status counts as current.
+	// SourceUnreachable returns when and why a mirror's source stopped responding to this instance. The time is zero while the source
+	// responds.
+	SourceUnreachable func(mirror string) (since time.Time, why string)
+	// SourceEnd returns the last known end offset of a partition on the source. It also reports whether that offset is current, and whether
+	// this instance is responsible for measuring it. By default, the offset in the partition's in-memory status is considered current.
 	SourceEnd func(r *ledger.PartitionState) (end int64, current, here bool)
-	// Shared returns for each record the offset up to which its source has this log, or -1 if a start would be refused.
-	Shared     func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error)
-	GroupHooks GroupHooks
+	// SharedOffsets returns for each partition the offset up to which the source has the same records as the destination. The offset is -1
+	// if a failback of the partition would be refused.
+	SharedOffsets func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error)
+	GroupHooks    GroupHooks
 	// Warnings returns this instance's warnings.
 	Warnings func() []Warning
 	// ACLs returns the changes that a sync of a mirror's ACLs would make now.
-	ACLs func(ctx context.Context, mirror string) (*ACLs, error)
-	// Groups returns the group offsets that this instance knows and for which keep returns true. keep gets the topic ""
-	// for a group as a whole.
+	ACLs func(ctx context.Context, mirror string) (*ACLDiff, error)
+	// Groups returns the consumer groups' offsets that this instance knows and for which keep returns true. For an entry about a group as a
+	// whole, keep is called with the topic "".
 	Groups func(keep func(mirror, group, topic string) bool) []Group
-	Now    func() time.Time // nil: time.Now
+	Now    func() time.Time // defaults to time.Now
 }
 
-// Mirror is a mirror that the configuration declares.
+// Mirror describes a mirror or a wave that this instance's configuration declares. The [Service] uses it to list the mirrors, and to
+// compare their settings with those of other instances.
 type Mirror struct {
 	Name        string
-	Whole       string // the mirror that it is a wave of, or else its own name
-	Source      string // its bootstrap addresses
+	Parent      string // for a wave, the name of its mirror; otherwise the same as Name
+	Source      string // the source's bootstrap addresses
 	Fingerprint map[string]string
 }
 
-// Service answers operators' requests on one instance. It is safe for concurrent use.
+// Service handles operators' requests on one instance. It describes mirrors and their partitions, and carries out actions such as a
+// failover by storing commands in the ledger. It is safe for concurrent use.
 type Service struct {
 	o       Options
 	mirrors atomic.Pointer[[]Mirror]
@@ -78,8 +84,8 @@ type Service struct {
 // SetMirrors replaces the list of declared mirrors.
 func (s *Service) SetMirrors(m []Mirror) { s.mirrors.Store(&m) }
 
-// Declared returns the mirrors in this instance's configuration. The caller must not change them.
-func (s *Service) Declared() []Mirror { return *s.mirrors.Load() }
+// DeclaredMirrors returns the mirrors in this instance's configuration. The caller must not change them.
+func (s *Service) DeclaredMirrors() []Mirror { return *s.mirrors.Load() }
 
 // New returns a service. It starts no goroutine.
 func New(o Options) *Service {
@@ -98,11 +104,11 @@ func New(o Options) *Service {
 	if o.Unselected == nil {
 		o.Unselected = func(*ledger.PartitionState) bool { return false }
 	}
-	if o.Ends == nil {
-		o.Ends = func(context.Context, []string) map[string]map[int32]int64 { return nil }
+	if o.HighWatermarks == nil {
+		o.HighWatermarks = func(context.Context, []string) map[string]map[int32]int64 { return nil }
 	}
-	if o.Topics == nil {
-		o.Topics = func() ([]Topic, int) { return nil, 0 }
+	if o.UnmirroredTopics == nil {
+		o.UnmirroredTopics = func() ([]UnmirroredTopic, int) { return nil, 0 }
 	}
 	s := &Service{o: o}
 	s.SetMirrors(o.Mirrors)

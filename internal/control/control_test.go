@@ -142,7 +142,7 @@ func TestVerbsReachTheOwner(t *testing.T) {
 		for _, x := range []struct {
 			verb Verb
 			goal ledger.State
-		}{{Pause, epoch.StatePaused}, {Resume, epoch.StateMirroring}, {Stop, epoch.StateStopped}, {Start, epoch.StateMirroring}} {
+		}{{Pause, epoch.StatePaused}, {Resume, epoch.StateMirroring}, {Failover, epoch.StateStopped}, {Failback, epoch.StateMirroring}} {
 			res, err := s.do(Request{Verb: x.verb})
 			require.NoError(t, err, x.verb)
 			require.True(t, res.Done, "%s: %+v", x.verb, res)
@@ -167,14 +167,14 @@ func TestResumable(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("orders", 0, epoch.StateMirroring)
-		res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{Topics: []string{"orders"}}, WaitMillis: 200})
+		res, err := s.svc.Command(t.Context(), Request{Verb: Failover, Selection: Selection{Topics: []string{"orders"}}, WaitMillis: 200})
 		require.NoError(t, err)
 		require.False(t, res.Done)
 		require.False(t, res.Failed)
 		require.Equal(t, OutcomeWaiting, res.Partitions[0].Outcome)
 		require.Equal(t, "stop", res.Partitions[0].Pending)
 		first := s.seq("orders", 0)
-		res, err = s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{Topics: []string{"orders"}}, Poll: true})
+		res, err = s.svc.Command(t.Context(), Request{Verb: Failover, Selection: Selection{Topics: []string{"orders"}}, Poll: true})
 		require.NoError(t, err)
 		require.False(t, res.Done)
 		require.Equal(t, first, s.seq("orders", 0))
@@ -191,12 +191,12 @@ func TestResumable(t *testing.T) {
 			r.Left = &ledger.Left{Offset: 7, Epoch: 2, Timestamp: 99, SourceEnd: 11}
 			_ = s.writer.Put(context.Background(), r)
 		}()
-		res, err = s.do(Request{Verb: Stop})
+		res, err = s.do(Request{Verb: Failover})
 		require.NoError(t, err)
 		require.True(t, res.Done, "%+v", res)
 		require.Equal(t, first, s.seq("orders", 0))
-		require.Equal(t, int64(7), res.Partitions[0].Left.Offset)
-		require.Equal(t, int64(11), res.Partitions[0].Left.SourceEnd)
+		require.Equal(t, int64(7), res.Partitions[0].LastFailover.Offset)
+		require.Equal(t, int64(11), res.Partitions[0].LastFailover.SourceEnd)
 	})
 }
 
@@ -206,11 +206,11 @@ func TestAFailbackOfAllLeavesWhatFollowsAlready(t *testing.T) {
 		s.owner = obey
 		s.partition("a", 0, epoch.StateMirroring)
 		s.partition("c", 0, epoch.StatePaused)
-		_, err := s.do(Request{Verb: Start})
+		_, err := s.do(Request{Verb: Failback})
 		require.Equal(t, Refused, kind(t, err), "there is nothing to fail back")
 
 		s.partition("b", 0, epoch.StateStopped)
-		_, err = s.do(Request{Verb: Start})
+		_, err = s.do(Request{Verb: Failback})
 		require.NoError(t, err)
 		require.Equal(t, epoch.StateMirroring, s.view.Command("b", 0).Desired)
 		require.Nil(t, s.view.Command("a", 0))
@@ -233,7 +233,7 @@ func TestRefusals(t *testing.T) {
 			topics []string // nil selects all
 			bad    []string
 		}{
-			{Start, []string{"a", "b", "c"}, []string{"a-0 MIRRORING", "c-0 PAUSED"}},
+			{Failback, []string{"a", "b", "c"}, []string{"a-0 MIRRORING", "c-0 PAUSED"}},
 			{Pause, nil, []string{"b-0 STOPPED"}},
 			{Resume, nil, []string{"a-0 MIRRORING", "b-0 STOPPED"}},
 		} {
@@ -253,10 +253,10 @@ func TestRefusals(t *testing.T) {
 		}
 		for _, r := range []Request{
 			{Verb: "explode", Selection: Selection{All: true}},
-			{Verb: Stop},
-			{Verb: Stop, Selection: Selection{All: true, Regex: "x"}},
-			{Verb: Stop, Selection: Selection{Regex: "("}},
-			{Verb: Stop, Selection: Selection{All: true}, DiscardLocal: true},
+			{Verb: Failover},
+			{Verb: Failover, Selection: Selection{All: true, Regex: "x"}},
+			{Verb: Failover, Selection: Selection{Regex: "("}},
+			{Verb: Failover, Selection: Selection{All: true}, DiscardLocal: true},
 			{Verb: Delete, Selection: Selection{All: true}},
 			{Verb: Delete, Selection: Selection{Mirror: "dc1", Topics: []string{"a"}}},
 		} {
@@ -264,9 +264,9 @@ func TestRefusals(t *testing.T) {
 			require.Equal(t, BadRequest, kind(t, err), "%+v", r)
 		}
 		for _, r := range []Request{
-			{Verb: Stop, Selection: Selection{Topics: []string{"nowhere"}}},
-			{Verb: Stop, Selection: Selection{Regex: "no.*"}},
-			{Verb: Stop, Selection: Selection{Mirror: "dc9", All: true}},
+			{Verb: Failover, Selection: Selection{Topics: []string{"nowhere"}}},
+			{Verb: Failover, Selection: Selection{Regex: "no.*"}},
+			{Verb: Failover, Selection: Selection{Mirror: "dc9", All: true}},
 		} {
 			_, err := s.svc.Command(t.Context(), r)
 			require.Equal(t, NotFound, kind(t, err), "%+v", r)
@@ -296,12 +296,12 @@ func TestFailedAndRecover(t *testing.T) {
 			r.State = epoch.StateFailed
 			r.Error = "compaction_order: no"
 		}
-		res, err = s.do(Request{Verb: Stop, Selection: Selection{Topics: []string{"a"}}})
+		res, err = s.do(Request{Verb: Failover, Selection: Selection{Topics: []string{"a"}}})
 		require.NoError(t, err)
 		require.True(t, res.Failed)
 		require.Equal(t, "compaction_order: no", res.Partitions[0].Text)
 		s.owner = obey
-		res, err = s.do(Request{Verb: Stop, Selection: Selection{Topics: []string{"a"}}})
+		res, err = s.do(Request{Verb: Failover, Selection: Selection{Topics: []string{"a"}}})
 		require.NoError(t, err)
 		require.True(t, res.Done, "a stop again is another try: %+v", res)
 	})
@@ -312,7 +312,7 @@ func TestRecoverKeepsACommandThatWaits(t *testing.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateMirroring)
 		stop := ledger.Command{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, CatchUp: true, By: ledger.SwitchOrigin(3)}
-		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{stop}))
+		require.NoError(t, s.svc.storeCommands(t.Context(), []ledger.Command{stop}))
 		res, err := s.do(Request{Verb: Recover})
 		require.NoError(t, err)
 		require.True(t, res.Done)
@@ -351,7 +351,7 @@ func TestDeleteKeepsRecords(t *testing.T) {
 		ms, err := s.svc.Mirrors(t.Context())
 		require.NoError(t, err)
 		require.True(t, ms[0].Deleted)
-		_, err = s.do(Request{Verb: Start})
+		_, err = s.do(Request{Verb: Failback})
 		require.NoError(t, err)
 		require.False(t, s.view.MirrorSettings("dc1").Deleted)
 	})
@@ -409,10 +409,10 @@ func TestDescribeCut(t *testing.T) {
 		}
 		ps, err := s.svc.Partitions(t.Context(), Selection{Topics: []string{"orders"}})
 		require.NoError(t, err)
-		require.Equal(t, &ledger.Truncation{From: 12, End: 20}, ps[0].Cut, "without a number from its owner")
+		require.Equal(t, &ledger.Truncation{From: 12, End: 20}, ps[0].Truncation, "without a number from its owner")
 		require.Empty(t, ps[0].Instance)
-		require.Nil(t, ps[1].Cut)
-		require.Nil(t, ps[2].Cut)
+		require.Nil(t, ps[1].Truncation)
+		require.Nil(t, ps[2].Truncation)
 	})
 }
 
@@ -432,7 +432,7 @@ func TestDescribeLocalEnd(t *testing.T) {
 			live.Publish(ledger.Tail{VEnd: 20, Position: 20, PEpoch: 1})
 			live.SetStatus(ledger.PartitionStatus{SourceEnd: 30, SourceEpoch: 3})
 		}
-		s.svc.o.Ends = func(context.Context, []string) map[string]map[int32]int64 {
+		s.svc.o.HighWatermarks = func(context.Context, []string) map[string]map[int32]int64 {
 			return map[string]map[int32]int64{"orders": {0: 47, 1: 47, 2: 47}}
 		}
 		ps, err := s.svc.Partitions(t.Context(), Selection{Topics: []string{"orders"}})
@@ -479,7 +479,7 @@ func TestLeaveToDiscardForAnAlignmentThatNobodyHasAskedFor(t *testing.T) {
 		})
 		s.partition("announced", 1, epoch.StateLogAlignment, func(r *ledger.PartitionState) { r.TopicID, r.Log = ledger.ID{}, epoch.Log{} })
 		for topic, partitions := range map[string]int32{"failed": 1, "announced": 2} {
-			r := Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{topic}}}
+			r := Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{topic}}}
 			_, err := s.svc.Command(t.Context(), r)
 			require.Equal(t, Refused, kind(t, err), topic)
 			r.DiscardLocal = true
@@ -495,7 +495,7 @@ func TestLeaveToDiscardForAnAlignmentThatNobodyHasAskedFor(t *testing.T) {
 func TestStartOfAnUnknownTopic(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
-		_, err := s.do(Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"junk"}}, DiscardLocal: true})
+		_, err := s.do(Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{"junk"}}, DiscardLocal: true})
 		require.Equal(t, NotFound, kind(t, err))
 		s.svc.o.PartitionCount = func(_ context.Context, topic string) (int32, error) {
 			if topic == "junk" {
@@ -503,7 +503,7 @@ func TestStartOfAnUnknownTopic(t *testing.T) {
 			}
 			return 0, nil
 		}
-		r := Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"junk"}}, DiscardLocal: true, WaitMillis: 300}
+		r := Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{"junk"}}, DiscardLocal: true, WaitMillis: 300}
 		res, err := s.svc.Command(t.Context(), r)
 		require.NoError(t, err)
 		require.False(t, res.Done)
@@ -522,7 +522,7 @@ func TestStartOfAnUnknownTopic(t *testing.T) {
 		res, err = s.svc.Command(t.Context(), r)
 		require.NoError(t, err)
 		require.True(t, res.Done, "%+v", res)
-		_, err = s.do(Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"nowhere"}}})
+		_, err = s.do(Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{"nowhere"}}})
 		require.Equal(t, NotFound, kind(t, err))
 	})
 }
@@ -575,7 +575,7 @@ func TestStartRefusedOrHeld(t *testing.T) {
 			s := newStand(t)
 			s.partition("a", 0, epoch.StateStopped, stopped)
 			s.view.Partition("a", 0).Live.SetStatus(ledger.PartitionStatus{Error: "the start waits: source away"})
-			res, err := s.svc.Command(t.Context(), Request{Verb: Start, Selection: Selection{Topics: []string{"a"}}, WaitMillis: 10})
+			res, err := s.svc.Command(t.Context(), Request{Verb: Failback, Selection: Selection{Topics: []string{"a"}}, WaitMillis: 10})
 			require.NoError(t, err)
 			require.False(t, res.Done)
 			require.False(t, res.Failed)
@@ -597,7 +597,7 @@ func TestStartRefusedOrHeld(t *testing.T) {
 				}
 			}
 			s.partition("b", 0, epoch.StateStopped, stopped)
-			start := Request{Verb: Start, Selection: Selection{Topics: []string{"b"}}}
+			start := Request{Verb: Failback, Selection: Selection{Topics: []string{"b"}}}
 			res, err := s.do(start)
 			require.NoError(t, err)
 			require.True(t, res.Failed, "%+v", res)
@@ -617,18 +617,18 @@ func TestSourceAway(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		since, why := time.Unix(7, 0).UTC(), "reach the source: refused"
-		s.svc.o.SourceAway = func(mirror string) (time.Time, string) {
+		s.svc.o.SourceUnreachable = func(mirror string) (time.Time, string) {
 			require.Equal(t, "dc1", mirror)
 			return since, why
 		}
 		ms, err := s.svc.Mirrors(t.Context())
 		require.NoError(t, err)
-		require.Equal(t, since, *ms[0].SourceAway)
+		require.Equal(t, since, *ms[0].SourceUnreachableSince)
 		require.Equal(t, why, ms[0].SourceError)
 		since, why = time.Time{}, ""
 		ms, err = s.svc.Mirrors(t.Context())
 		require.NoError(t, err)
-		require.Nil(t, ms[0].SourceAway)
+		require.Nil(t, ms[0].SourceUnreachableSince)
 	})
 }
 
@@ -637,14 +637,14 @@ func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) { r.Desired, r.CommandSeq = epoch.StateStopped, 1 })
-		require.NoError(t, s.svc.store(t.Context(), []ledger.Command{
+		require.NoError(t, s.svc.storeCommands(t.Context(), []ledger.Command{
 			{Mirror: "dc1", Topic: "a", Desired: epoch.StateStopped, Seq: 1, By: ledger.SwitchOrigin(3)},
 		}))
 		s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {
 			r.Desired, r.Error = epoch.StateStopped, "the source has another topic"
 		}
 		for range 2 {
-			res, err := s.do(Request{Verb: Start})
+			res, err := s.do(Request{Verb: Failback})
 			require.NoError(t, err)
 			require.True(t, res.Failed)
 			require.Equal(t, "the source has another topic", res.Partitions[0].Text)
@@ -654,7 +654,7 @@ func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
 }
 
 func TestAPartitionThatWasAddedMeanwhileRefusesNothing(t *testing.T) {
-	for verb, state := range map[Verb]ledger.State{Resume: epoch.StatePaused, Start: epoch.StateStopped} {
+	for verb, state := range map[Verb]ledger.State{Resume: epoch.StatePaused, Failback: epoch.StateStopped} {
 		t.Run(string(verb), func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
 				s := newStand(t)
@@ -677,10 +677,10 @@ func TestAStopAfterARefusedStartIsDone(t *testing.T) {
 			r.Desired, r.Error = epoch.StateStopped, "the source has no such topic"
 		}
 		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) { r.Desired = epoch.StateStopped })
-		res, err := s.do(Request{Verb: Start})
+		res, err := s.do(Request{Verb: Failback})
 		require.NoError(t, err)
 		require.True(t, res.Failed)
-		res, err = s.do(Request{Verb: Stop, Now: true})
+		res, err = s.do(Request{Verb: Failover, Now: true})
 		require.NoError(t, err)
 		require.True(t, res.Done, res.Partitions[0].Text)
 	})

@@ -13,17 +13,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// This file holds what verbs do about topics that were deleted on one of the two clusters.
+// This file contains how operators' requests treat topics that were deleted on one of the two clusters.
 
-// stateDeleted stands for the state of a partition whose topic is gone.
+// stateDeleted is the state that is reported for a partition whose topic has been deleted.
 const stateDeleted ledger.State = "DELETED"
 
-// fates returns the ledger's notes about the selected topics. Such a note says that a topic was deleted on one of the clusters, and
-// what has become of its copy.
-func (s *Service) fates(sel Selection) []*deletenote.Deletion {
+// deletionNotes returns the ledger's deletion notes for the selected topics. Such a note says that a topic was deleted on one of the
+// clusters, and what has become of the topic's copy.
+func (s *Service) deletionNotes(sel Selection) []*deletenote.Deletion {
 	match, err := sel.matcher(false)
 	if err != nil {
-		return nil // the caller has checked the selection
+		return nil // The caller has already validated the selection.
 	}
 	return slices.DeleteFunc(deletenote.All(s.o.View), func(f *deletenote.Deletion) bool {
 		if !match(f.Topic) {
@@ -34,19 +34,20 @@ func (s *Service) fates(sel Selection) []*deletenote.Deletion {
 	})
 }
 
-// orphaned returns why a request can't have a topic mirrored, or "" unless the topic is an orphan. An orphan is a topic that the
-// source has deleted, and whose copy has been neither failed over nor dropped yet.
-func (s *Service) orphaned(r Request, topic string) string {
+// orphanRefusal returns the reason why the request can't resume the mirroring of an orphaned topic. It returns "" if the topic is no
+// orphan, or if the request is possible anyway. An orphan is a topic that the source has deleted, and whose copy has been neither failed
+// over nor dropped yet.
+func (s *Service) orphanRefusal(r Request, topic string) string {
 	f := deletenote.Orphan(s.o.View, topic)
 	switch {
 	case f == nil:
 		// The topic is no orphan.
 		return ""
-	case goals[r.Verb] != epoch.StateMirroring:
+	case goalStates[r.Verb] != epoch.StateMirroring:
 		// Only a verb that leads to MIRRORING needs the source's topic.
 		return ""
-	case f.Recreated && r.Verb == Start && r.DiscardLocal:
-		// The source has created a topic of that name again. With --discard-local, a start gives up the old copy and mirrors the new
+	case f.Recreated && r.Verb == Failback && r.DiscardLocal:
+		// The source has created a topic of that name again. With --discard-local, a failback discards the old copy and mirrors the new
 		// topic.
 		return ""
 	}
@@ -55,28 +56,30 @@ func (s *Service) orphaned(r Request, topic string) string {
 		why += " and created it again"
 	}
 	why += problem.Say(": %s keeps its copy and opens it for writes", problem.Run("failover")).Words
-	if f.Cause != deletenote.Disaster { // otherwise the copy may be the last
+	if f.Cause != deletenote.Disaster {
+		// If the deletion looks like a disaster, dropping is not suggested, because the copy may be the last one.
 		why += problem.Say(", and %s drops it", problem.Run("delete --topic", topic)).Words
 	}
 	return why
 }
 
-// deleteTopics drops the copies of topics that the source has deleted. It also gives up a copy that was deleted here.
+// deleteTopics drops the copies of topics that the source has deleted. It also ends the mirroring of a topic whose copy was deleted on the
+// destination.
 func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) {
 	if _, err := r.matcher(true); err != nil {
 		return nil, err
 	}
 	view := s.o.View
 	chosen := func() []*deletenote.Deletion {
-		return slices.DeleteFunc(s.fates(r.Selection), func(f *deletenote.Deletion) bool {
+		return slices.DeleteFunc(s.deletionNotes(r.Selection), func(f *deletenote.Deletion) bool {
 			return deletenote.Orphan(view, f.Topic) == nil && !f.CopyMissing(view) && f.Step != deletenote.Ending
 		})
 	}
 	if !r.Poll {
 		if len(chosen()) < max(len(r.Topics), 1) {
-			_ = s.lookAtSources(ctx, r) // the deletion may be younger than the last sync
+			_ = s.discoverTopics(ctx, r) // The source may have deleted the topic since the mirror last listed the source's topics.
 		}
-		if err := notDeleted(r, chosen()); err != nil {
+		if err := checkAllDeleted(r, chosen()); err != nil {
 			return nil, err
 		}
 	}
@@ -86,7 +89,7 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 	defer cancel()
 	for _, f := range chosen() {
 		o := Outcome{Partition: Partition{Mirror: f.Mirror, Topic: f.Topic, State: stateDeleted}, Outcome: OutcomeDone}
-		if err := s.drop(limit, *f); err != nil {
+		if err := s.dropCopy(limit, *f); err != nil {
 			o.State = epoch.StateUnknown
 			o.Outcome = OutcomeWaiting
 			o.Text = err.Error()
@@ -103,7 +106,7 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 	return res, nil
 }
 
-func (s *Service) drop(ctx context.Context, f deletenote.Deletion) error {
+func (s *Service) dropCopy(ctx context.Context, f deletenote.Deletion) error {
 	if err := deletenote.Drop(ctx, s.o.View, s.o.Writer, f); err != nil {
 		return err
 	}
@@ -114,8 +117,8 @@ func (s *Service) drop(ctx context.Context, f deletenote.Deletion) error {
 	return nil
 }
 
-// notDeleted refuses a request that names any other topics than those in found.
-func notDeleted(r Request, found []*deletenote.Deletion) error {
+// checkAllDeleted returns an error if the request names a topic that has no deletion note in found, or if found is empty.
+func checkAllDeleted(r Request, found []*deletenote.Deletion) error {
 	const remedy = "to end mirroring of a topic, fail it over and exclude it in the configuration; a STOPPED topic is deleted with Kafka's own tools"
 	for _, topic := range r.Topics {
 		if !slices.ContainsFunc(found, func(f *deletenote.Deletion) bool { return f.Topic == topic }) {
@@ -137,10 +140,10 @@ func notDeleted(r Request, found []*deletenote.Deletion) error {
 	return nil
 }
 
-// retired returns the partitions of the selected topics that were deleted here after a failover. A start command for
-// them has the topic mirrored again.
-func (s *Service) retired(sel Selection) (out []*ledger.Partition) {
-	for _, f := range s.fates(sel) {
+// retiredPartitions returns the partitions of the selected topics that were deleted on the destination after a failover. A failback command
+// for these partitions makes the mirror copy the topic again.
+func (s *Service) retiredPartitions(sel Selection) (out []*ledger.Partition) {
+	for _, f := range s.deletionNotes(sel) {
 		if f.Step != deletenote.Ended || f.Cause != deletenote.Retired || s.o.View.HasTopic(f.Topic) {
 			continue
 		}
@@ -151,45 +154,46 @@ func (s *Service) retired(sel Selection) (out []*ledger.Partition) {
 	return out
 }
 
-// awaitEndings lets a start wait a moment for topics whose records are just being removed, because its commands would go
-// with them.
-func (s *Service) awaitEndings(ctx context.Context, r Request) {
+// awaitEntryRemoval makes a failback wait briefly for deleted topics whose ledger entries are just being removed. Otherwise the failback's
+// commands would be removed together with these entries.
+func (s *Service) awaitEntryRemoval(ctx context.Context, r Request) {
 	ctx, cancel := context.WithTimeout(ctx, MaxWait/5)
 	defer cancel()
 	s.o.View.Until(ctx, func() bool {
-		return r.Verb != Start || !slices.ContainsFunc(s.fates(r.Selection), func(f *deletenote.Deletion) bool {
+		return r.Verb != Failback || !slices.ContainsFunc(s.deletionNotes(r.Selection), func(f *deletenote.Deletion) bool {
 			return f.Step == deletenote.Ending
 		})
 	})
 }
 
-// recall extends a start to the selected topics that were deleted here. The start doesn't wait for them, because the
-// source may lack them too.
-func (s *Service) recall(ctx context.Context, r Request) error {
-	if r.Verb != Start {
+// failBackRetired extends a failback to the selected topics that were deleted on the destination. The failback doesn't wait for these
+// topics, because they may not exist on the source either.
+func (s *Service) failBackRetired(ctx context.Context, r Request) error {
+	if r.Verb != Failback {
 		return nil
 	}
-	for _, f := range s.fates(r.Selection) {
+	for _, f := range s.deletionNotes(r.Selection) {
 		r.Selection = Selection{Mirror: f.Mirror, Topics: []string{f.Topic}}
-		if _, err := s.write(ctx, r, s.retired(r.Selection), s.o.Now()); err != nil {
+		if _, err := s.writeCommands(ctx, r, s.retiredPartitions(r.Selection), s.o.Now()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// keepOrphans opens the named orphans for writes. A switch has left them STOPPED and read-only until they are mirrored again, which
-// can't happen without the source's topic. An operator's stop replaces the switch's command, and so makes them writable.
-func (s *Service) keepOrphans(ctx context.Context, r Request) error {
+// makeOrphansWritable lets clients write to the copies of the named topics that the source has deleted. A switch has left these copies
+// STOPPED and read-only until they are mirrored again, which can't happen without the source's topic. The operator's failover command
+// replaces the switch's command, and so makes the copies writable.
+func (s *Service) makeOrphansWritable(ctx context.Context, r Request) error {
 	var cs []ledger.Command
 	now := s.o.Now()
-	for _, f := range s.fates(r.Selection) {
+	for _, f := range s.deletionNotes(r.Selection) {
 		switch {
 		case r.Poll:
-			// A poll gives no new command.
+			// A poll stores no new command.
 			continue
 		case len(r.Topics) == 0:
-			// The operator must name a topic to open it. --all and --regex don't.
+			// The operator must name a topic to make it writable. --all and --regex are not enough.
 			continue
 		case deletenote.Orphan(s.o.View, f.Topic) == nil:
 			// The topic is no orphan: the source still has it, or its copy has been failed over or dropped already.
@@ -202,7 +206,7 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 			if s.o.View.WritesBlocked(p) {
 				cs = append(cs, ledger.Command{
 					Mirror: f.Mirror, Topic: p.Topic, Partition: p.Partition, Desired: epoch.StateStopped,
-					Seq: max(now.UnixMilli(), p.Command.Seq+1), By: r.by(), At: now.UTC(),
+					Seq: max(now.UnixMilli(), p.Command.Seq+1), By: r.origin(), At: now.UTC(),
 				})
 			}
 		})
@@ -210,35 +214,35 @@ func (s *Service) keepOrphans(ctx context.Context, r Request) error {
 	if len(cs) == 0 {
 		return nil
 	}
-	if err := s.store(ctx, cs); err != nil {
+	if err := s.storeCommands(ctx, cs); err != nil {
 		return &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
 	}
 	return nil
 }
 
-// discards reports whether the request lets a partition drop records that the source lacks.
-func (r Request) discards(p *ledger.Partition) bool {
+// mayDiscard reports whether the request allows the partition's copy to drop records that the source doesn't have.
+func (r Request) mayDiscard(p *ledger.Partition) bool {
 	if !r.DiscardLocal {
 		return false
 	}
 	if r.Verb == Recover {
-		// LostRecords says that the source has lost many records at once, and that the partition is FAILED because its copy may be
-		// the last. A recover gives up only such records. It never drops what clients have written here, on which a failback may have
-		// failed.
+		// LostRecords means that the source has lost many records at once, and that the partition is FAILED because its copy may be the
+		// last one. A recover discards only such records. It never discards records that clients have written to the destination, even if a
+		// failback has failed because of them.
 		return p.Record != nil && p.Record.Causes.LostRecords
 	}
 	return true
 }
 
-// acceptLosses confirms that a source has lost its groups or ACLs on purpose. If many vanish there at once, the mirror suspects a
-// disaster and keeps their copies until an operator accepts the loss.
+// acceptLosses stores the operator's confirmation that groups or ACLs were removed from a source on purpose. If many of them vanish from
+// the source at once, the mirror suspects a disaster, and keeps their copies until an operator accepts the loss.
 func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.Partition) error {
 	if r.Verb != Recover || !r.DiscardLocal {
 		// Only recover --discard-local accepts a loss.
 		return nil
 	}
 	if len(r.Topics) > 0 || r.Regex != "" {
-		// The groups and ACLs belong to the mirror as a whole, so a request for some of its topics says nothing about them.
+		// The groups and ACLs belong to the mirror as a whole, so a request for only some topics doesn't apply to them.
 		return nil
 	}
 	mirrors := map[string]bool{}
@@ -256,19 +260,21 @@ func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.P
 	return nil
 }
 
-// lostCopies adds the selected topics whose copy was deleted here to what a stop leaves out.
-func (s *Service) lostCopies(sel Selection, rep *StopReport) {
-	for _, f := range s.fates(sel) {
+// addDeletedCopies adds the selected topics whose copy was deleted on the destination to the report's list of topics that the failover
+// leaves out.
+func (s *Service) addDeletedCopies(sel Selection, rep *FailoverReport) {
+	for _, f := range s.deletionNotes(sel) {
 		if f.CopyMissing(s.o.View) {
 			rep.LeftOut[f.Topic] = "its copy was deleted on the destination"
 		}
 	}
 }
 
-// LookAtFence makes a mirror's topics and partitions equal to its source's, whose clients are behind a fence. Deletions
-// follow if the mirror is configured so. The caller compares the two sides afterwards.
-func (s *Service) LookAtFence(ctx context.Context, mirror string) {
+// SyncTopicsDuringFence makes a mirror copy the source's new topics and partitions, while a switch makes the clients' requests wait. Topic
+// deletions are copied too, if the mirror is configured for that. The caller must compare the two clusters afterwards.
+func (s *Service) SyncTopicsDuringFence(ctx context.Context, mirror string) {
 	r := Request{Verb: ledger.VerbFence, Selection: Selection{Mirror: mirror, All: true}}
-	s.awaitOrders(ctx, r.Selection, []string{mirror}) // one that is under way may have listed the topics too early
-	_ = s.lookAtSources(ctx, r)
+	// A search that is already under way must finish first, because it may have listed the topics before the requests began to wait.
+	s.awaitOrders(ctx, r.Selection, []string{mirror})
+	_ = s.discoverTopics(ctx, r)
 }

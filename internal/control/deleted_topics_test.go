@@ -26,7 +26,7 @@ func TestAFailbackTakesTheTopicThatHasADeletedOnesName(t *testing.T) {
 				require.NoError(t, deleted.Put(t.Context(), s.writer))
 				require.True(t, s.view.Until(t.Context(), func() bool { return deletenote.Of(s.view, "a") != nil }))
 
-				res, err := s.svc.Command(t.Context(), Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"a"}}})
+				res, err := s.svc.Command(t.Context(), Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{"a"}}})
 				require.NoError(t, err)
 				require.Len(t, res.Partitions, int(c.started))
 				for p := range c.started {

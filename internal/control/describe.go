@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Partition describes a mirror partition. Unknown numbers are -1. Only the partition's owner knows the source's current
-// end.
+// Partition is the admin API's description of one mirrored partition: its state, offsets, lag and leader epochs. Unknown numbers are -1.
+// Only the instance that mirrors the partition knows the source's current end offset.
 type Partition struct {
 	Mirror    string       `json:"mirror"`
 	Topic     string       `json:"topic"`
@@ -22,74 +22,82 @@ type Partition struct {
 	Desired   ledger.State `json:"desired,omitempty"`
 	Error     string       `json:"error,omitempty"`
 	Retries   int          `json:"retries"`
-	// Refused is the reason why the latest start of a STOPPED partition was refused.
+	// Refused is the reason why the latest failback of a STOPPED partition was refused.
 	Refused string `json:"refused,omitempty"`
-	// Unselected says that topics.include no longer matches the topic. No instance then mirrors the partition,
-	// regardless of State, and the source's end is unknown.
+	// Unselected is true if topics.include no longer matches the topic. No instance then mirrors the partition, regardless of State, and
+	// the source's end offset is unknown.
 	Unselected bool `json:"unselected,omitempty"`
-	// Detach says how far a STOPPED topic is on its way out of Lockstep.
+	// Detach is the step that the detaching of a STOPPED topic has reached.
 	Detach ledger.DetachStep `json:"detach,omitempty"`
-	// Pending is the verb of a command that the owner has not handled yet.
+	// Pending is the verb of a command that is stored in the ledger and has not been handled yet.
 	Pending string `json:"pending,omitempty"`
-	// CatchingUp reports that the pending stop mirrors up to the source's end first.
+	// CatchingUp is true if the pending failover first copies the records up to the source's end.
 	CatchingUp bool `json:"catching_up,omitempty"`
-	// Filling reports that same_offsets has yet to advance the log, before any record is mirrored.
+	// Filling is true while the fill for same_offsets still has to advance the log, before any record is mirrored.
 	Filling bool `json:"filling,omitempty"`
-	// WaitingFor lists the instances that must still acknowledge the partition's newest record.
+	// WaitingFor lists the instances that must still acknowledge the partition's newest state in the ledger.
 	WaitingFor []string `json:"waiting_for,omitempty"`
 
-	SourceOffset      int64 `json:"source_offset"`      // the source's end
-	DestinationOffset int64 `json:"destination_offset"` // the position; the local end from STOPPED until a start's cut
+	SourceOffset int64 `json:"source_offset"` // the source's end offset
+	// DestinationOffset is the next offset to mirror. From a failover until a failback truncates the log, it is the destination's end
+	// offset instead.
+	DestinationOffset int64 `json:"destination_offset"`
 	Lag               int64 `json:"lag"`
-	// LagUnknown reports that this instance should know the lag, but has no
-	// current end of the source. Lag is -1 then, and SourceOffset the last one heard.
+	// LagUnknown is true if this instance is responsible for measuring the lag, but has no current end offset of the source. Lag is then
+	// -1, and SourceOffset is the last end offset that the source reported.
 	LagUnknown bool `json:"lag_unknown,omitempty"`
-	// Late counts what the source of a STOPPED partition has that is not here.
-	Late *latenote.Count `json:"late,omitempty"`
+	// Diverged counts the records of a STOPPED partition that only the source has.
+	Diverged *latenote.Count `json:"late,omitempty"`
 
-	LME int32 `json:"lme"` // of the pair with the source
+	// LME is the last leader epoch that was mirrored from the source, and LMO is the first offset that was not mirrored.
+	LME int32 `json:"lme"`
 	LMO int64 `json:"lmo"`
 
 	SourceEpoch      int32 `json:"source_epoch"`      // the source's leader epoch
-	DestinationEpoch int32 `json:"destination_epoch"` // the destination's own, physical
+	DestinationEpoch int32 `json:"destination_epoch"` // the leader epoch that the destination's brokers use
 	ShownEpoch       int32 `json:"shown_epoch"`       // the epoch that clients see
 	Generation       int16 `json:"generation"`
 	Bump             int32 `json:"bump"`
 	Spans            int   `json:"spans"`
 
-	Instance string       `json:"instance,omitempty"` // the owner, if that is the answering instance
-	Left     *ledger.Left `json:"left,omitempty"`     // the result of the latest stop
-	// Lacks says that the latest stop rebuilt a compacted log without the source. Some values may be missing until the
-	// mirror is started again.
-	Lacks bool               `json:"lacks,omitempty"`
-	Held  *ledger.TxnStall   `json:"held,omitempty"` // a transaction open on the source holds it back
-	Cut   *ledger.Truncation `json:"cut,omitempty"`  // the latest start's cut, while MIRRORING; nil if an older release made it
+	Instance     string       `json:"instance,omitempty"` // this instance's id, if this instance mirrors the partition
+	LastFailover *ledger.Left `json:"left,omitempty"`     // how far the partition was mirrored at its latest failover
+	// MayLackValues is true if the latest failover has rebuilt a compacted log without the source. The values of some keys may be missing
+	// until the next failback.
+	MayLackValues bool             `json:"lacks,omitempty"`
+	TxnStall      *ledger.TxnStall `json:"held,omitempty"` // set if an open transaction on the source blocks the mirroring
+	// Truncation is the range of offsets that the latest failback has truncated. It is set only while the partition is MIRRORING, and is
+	// nil if an older release did the failback.
+	Truncation *ledger.Truncation `json:"cut,omitempty"`
 }
 
-// stateUnselected is the state under which a mirror counts its unselected partitions.
+// stateUnselected is the state under which [MirrorStatus] counts the partitions whose topic no longer matches topics.include.
 const stateUnselected ledger.State = "UNSELECTED"
 
-// MirrorStatus summarises a mirror.
+// MirrorStatus is the admin API's summary of one mirror or wave: its source, its total lag, and how many of its partitions are in each
+// state.
 type MirrorStatus struct {
-	Name     string `json:"name"`
-	WaveOf   string `json:"wave_of,omitempty"` // the mirror, if this is one of its waves
-	Source   string `json:"source,omitempty"`  // bootstrap addresses; "": not in this instance's configuration
+	Name   string `json:"name"`
+	WaveOf string `json:"wave_of,omitempty"` // for a wave, the name of its mirror
+	// Source has the source's bootstrap addresses. It is "" if the mirror is not in this instance's configuration.
+	Source   string `json:"source,omitempty"`
 	Cluster  string `json:"cluster,omitempty"` // the source's cluster id
 	Declared bool   `json:"declared"`          // this instance's configuration has the mirror
 	Deleted  bool   `json:"deleted"`
 	// UncleanLeaderElection says whether the support for unclean elections is on.
 	UncleanLeaderElection bool `json:"unclean_leader_election"`
 
-	// SourceAway is when the source stopped answering this instance, and SourceError is the reason.
-	SourceAway  *time.Time `json:"source_away_since,omitempty"`
-	SourceError string     `json:"source_error,omitempty"`
+	// SourceUnreachableSince is when the source stopped responding to this instance, and SourceError is the reason.
+	SourceUnreachableSince *time.Time `json:"source_away_since,omitempty"`
+	SourceError            string     `json:"source_error,omitempty"`
 
-	Topics     int                  `json:"topics"`
-	Partitions int                  `json:"partitions"`
-	States     map[ledger.State]int `json:"states"` // partitions of unselected topics as UNSELECTED
-	Lag        int64                `json:"lag"`    // of the partitions whose lag is known; -1: not known
-	// Unmeasured counts the partitions that should have a lag and have none: the
-	// source doesn't answer for them, or another instance mirrors them.
+	Topics     int `json:"topics"`
+	Partitions int `json:"partitions"`
+	// States has the number of partitions in each state. Partitions whose topic no longer matches topics.include are counted as UNSELECTED.
+	States map[ledger.State]int `json:"states"`
+	Lag    int64                `json:"lag"` // the sum over the partitions whose lag is known; -1 if unknown
+	// Unmeasured counts the partitions that are not STOPPED and whose lag is unknown. Either the source doesn't respond for these
+	// partitions, or another instance mirrors them.
 	Unmeasured int `json:"unmeasured,omitempty"`
 
 	// ConfiguredDifferently maps other instances to the keys in which their configuration of this mirror differs.
@@ -108,7 +116,7 @@ func (s *Service) Partitions(ctx context.Context, sel Selection) ([]Partition, e
 func (s *Service) describe(ctx context.Context, found []*ledger.Partition) []Partition {
 	native := map[string]bool{}
 	for _, p := range found {
-		if p.Log != nil && openNative(p.Log) != nil {
+		if p.Log != nil && openNativeSpan(p.Log) != nil {
 			native[p.Topic] = true
 		}
 	}
@@ -119,14 +127,14 @@ func (s *Service) describe(ctx context.Context, found []*ledger.Partition) []Par
 			topics = append(topics, t)
 		}
 		slices.Sort(topics)
-		ends = s.o.Ends(ctx, topics)
+		ends = s.o.HighWatermarks(ctx, topics)
 	}
 	instances := s.o.View.Instances()
 	out := make([]Partition, 0, len(found))
 	for _, p := range found {
-		d := s.one(p, instances)
+		d := s.describePartition(p, instances)
 		if p.Log != nil {
-			if sp := openNative(p.Log); sp != nil { // STOPPED, or a start that has cut nothing yet
+			if sp := openNativeSpan(p.Log); sp != nil { // The partition is STOPPED, or its failback has not truncated anything yet.
 				if end, ok := ends[p.Topic][p.Partition]; ok {
 					d.DestinationOffset = sp.VStart + max(end-sp.PStart, 0)
 					d.Lag = -1
@@ -138,15 +146,16 @@ func (s *Service) describe(ctx context.Context, found []*ledger.Partition) []Par
 	return out
 }
 
-func openNative(l *epoch.Log) *epoch.Span {
+// openNativeSpan returns the log's open span if clients write that range of the log, as they do after a failover. Otherwise it returns nil.
+func openNativeSpan(l *epoch.Log) *epoch.Span {
 	if sp := l.Open(); sp != nil && sp.Kind == epoch.Native {
 		return sp
 	}
 	return nil
 }
 
-// one describes a partition from the ledger and from this instance's live status.
-func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partition {
+// describePartition describes a partition from its ledger entries and from this instance's in-memory status.
+func (s *Service) describePartition(p *ledger.Partition, instances []*ledger.Instance) Partition {
 	d := Partition{
 		Mirror: mirrorOf(p), Topic: p.Topic, Partition: p.Partition, State: stateOf(p),
 		SourceOffset: -1, DestinationOffset: -1, Lag: -1, LME: -1, LMO: -1,
@@ -164,8 +173,8 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		d.Retries = r.Retries
 		d.Bump = r.Log.Bump
 		d.Spans = len(r.Log.Spans)
-		d.Left = r.Left
-		d.Lacks = r.Lacks
+		d.LastFailover = r.Left
+		d.MayLackValues = r.Lacks
 		if r.State == epoch.StateStopped {
 			d.Error = ""
 			d.Refused = r.Error
@@ -197,15 +206,15 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 			if r.Left != nil {
 				d.SourceOffset = r.Left.SourceEnd
 			}
-			d.Late = latenote.CountOf(s.o.View, r)
-			if d.Late != nil {
-				d.SourceOffset = d.Late.SourceEnd
+			d.Diverged = latenote.CountOf(s.o.View, r)
+			if d.Diverged != nil {
+				d.SourceOffset = d.Diverged.SourceEnd
 			}
 		case epoch.StateMirroring:
-			d.Cut = r.Cut
+			d.Truncation = r.Cut
 		}
 	}
-	if p.Live == nil { // the ledger does not know it yet
+	if p.Live == nil { // The partition is not in the ledger yet.
 		return d
 	}
 	if t := p.Live.Tail(); t.Known {
@@ -214,14 +223,14 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		d.Instance = s.o.ID
 	}
 	st, ok := p.Live.Status()
-	if ok && d.Pending == string(Start) {
-		d.Error = st.Error // the reason why the start waits
+	if ok && d.Pending == string(Failback) {
+		d.Error = st.Error // the reason why the failback is waiting
 	}
 	if ok && d.State != epoch.StateStopped {
 		d.SourceOffset = st.SourceEnd
 		d.SourceEpoch = st.SourceEpoch
 		if d.State == epoch.StateMirroring {
-			d.Held = st.Held
+			d.TxnStall = st.Held
 		}
 		if d.Error == "" {
 			d.Error = st.Error
@@ -231,17 +240,18 @@ func (s *Service) one(p *ledger.Partition, instances []*ledger.Instance) Partiti
 		d.Unselected = true
 		d.SourceOffset = -1
 		d.SourceEpoch = -1
-		d.Held = nil
+		d.TxnStall = nil
 		d.Instance = ""
 	}
-	s.measure(&d, p.Record)
+	s.setLag(&d, p.Record)
 	if p.Log != nil && d.DestinationEpoch >= 0 {
 		d.ShownEpoch = max(p.Log.Shown(d.DestinationEpoch), p.Log.Chain.Newest())
 	}
 	return d
 }
 
-// WaitingFor returns the instances that must acknowledge a partition's record before it can go on.
+// WaitingFor returns the instances that must acknowledge the partition's state in the ledger before its log alignment or ULE recovery can
+// continue.
 func (s *Service) WaitingFor(p *ledger.Partition, instances []*ledger.Instance) []string {
 	if r := p.Record; r.State == epoch.StateLogAlignment || r.State == epoch.StateULERecovery {
 		return ledger.MissingAcks(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
@@ -249,33 +259,33 @@ func (s *Service) WaitingFor(p *ledger.Partition, instances []*ledger.Instance) 
 	return nil
 }
 
-// measure fills in the lag if it is known.
-func (s *Service) measure(d *Partition, r *ledger.PartitionState) {
+// setLag sets d.Lag, if the lag is known.
+func (s *Service) setLag(d *Partition, r *ledger.PartitionState) {
 	if r == nil || d.Unselected || d.State == epoch.StateStopped {
 		return
 	}
-	current, here := true, false
+	current, responsible := true, false
 	if s.o.SourceEnd != nil {
-		d.SourceOffset, current, here = s.o.SourceEnd(r)
+		d.SourceOffset, current, responsible = s.o.SourceEnd(r)
 	}
 	if current && d.SourceOffset >= 0 && d.DestinationOffset >= 0 {
 		d.Lag = max(d.SourceOffset-d.DestinationOffset, 0)
 	}
-	d.LagUnknown = here && d.Lag < 0
+	d.LagUnknown = responsible && d.Lag < 0
 }
 
-// Lag returns the source's last known end and a partition's lag, each -1 if it
-// is not known.
+// Lag returns a partition's last known end offset on the source, and its lag. Each is -1 if it is unknown.
 func (s *Service) Lag(p *ledger.Partition) (sourceEnd, lag int64) {
-	d := s.one(p, nil)
+	d := s.describePartition(p, nil)
 	return d.SourceOffset, d.Lag
 }
 
-// WaveOf returns the mirror that a wave is cut out of, by the configuration or else by the ledger. It is empty for any other name.
-func WaveOf(v *ledger.View, declared []Mirror, name string) string {
+// ParentMirror returns the name of the mirror that a wave is part of, according to the configuration or else the ledger. It returns "" if
+// name is not a wave.
+func ParentMirror(v *ledger.View, declared []Mirror, name string) string {
 	whole := wavenote.MirrorOf(v, name)
 	if i := slices.IndexFunc(declared, func(m Mirror) bool { return m.Name == name }); i >= 0 {
-		whole = declared[i].Whole
+		whole = declared[i].Parent
 	}
 	if whole == name {
 		return ""
@@ -283,20 +293,20 @@ func WaveOf(v *ledger.View, declared []Mirror, name string) string {
 	return whole
 }
 
-// Mirrors returns the mirrors that are declared here or have partitions, sorted by name.
+// Mirrors returns the mirrors that are in this instance's configuration or that have partitions in the ledger, sorted by name.
 func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 	parts, err := s.Partitions(ctx, Selection{})
 	if err != nil {
 		return nil, err
 	}
 	by := map[string]*MirrorStatus{}
-	declared := s.Declared()
+	declared := s.DeclaredMirrors()
 	get := func(name string) *MirrorStatus {
 		if by[name] == nil {
 			name = wavenote.DisplayName(s.o.View, name)
 		}
 		if by[name] == nil {
-			by[name] = &MirrorStatus{Name: name, WaveOf: WaveOf(s.o.View, declared, name), States: map[ledger.State]int{}, Lag: -1}
+			by[name] = &MirrorStatus{Name: name, WaveOf: ParentMirror(s.o.View, declared, name), States: map[ledger.State]int{}, Lag: -1}
 		}
 		return by[name]
 	}
@@ -304,16 +314,16 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 		x := get(m.Name)
 		x.Declared = true
 		x.Source = m.Source
-		x.ConfiguredDifferently = s.differing(m)
-		if s.o.SourceAway != nil {
-			if since, why := s.o.SourceAway(m.Name); !since.IsZero() {
-				x.SourceAway = &since
+		x.ConfiguredDifferently = s.differingInstances(m)
+		if s.o.SourceUnreachable != nil {
+			if since, why := s.o.SourceUnreachable(m.Name); !since.IsZero() {
+				x.SourceUnreachableSince = &since
 				x.SourceError = why
 			}
 		}
 	}
 	topics := map[[2]string]bool{}
-	doubt := map[*MirrorStatus]bool{}
+	lagUnknown := map[*MirrorStatus]bool{}
 	for _, p := range parts {
 		x := get(p.Mirror)
 		x.Partitions++
@@ -331,14 +341,14 @@ func (s *Service) Mirrors(ctx context.Context) ([]MirrorStatus, error) {
 		} else if p.State != epoch.StateStopped {
 			x.Unmeasured++
 		}
-		doubt[x] = doubt[x] || p.LagUnknown
+		lagUnknown[x] = lagUnknown[x] || p.LagUnknown
 		if v := s.o.View.Partition(p.Topic, p.Partition); x.Cluster == "" && v != nil && v.Record != nil {
 			x.Cluster = v.Record.SourceCluster
 		}
 	}
 	out := make([]MirrorStatus, 0, len(by))
 	for _, m := range by {
-		if doubt[m] && m.Lag == 0 {
+		if lagUnknown[m] && m.Lag == 0 {
 			m.Lag = -1
 		}
 		m.UncleanLeaderElection = s.o.UncleanElections(m.Name, "")

@@ -8,10 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Error is the problem that has failed a request. Where lists all partitions that caused it, each with its state.
+// Error is the error with which an operator's request fails. It has a kind, a cause and a remedy. If partitions have caused the failure,
+// its field Where lists all of them with their states.
 type Error problem.Problem
 
-// These are the kinds of error. They choose the HTTP status and the exit code.
+// These are the kinds of [Error]. The kind determines the HTTP status and the exit code.
 const (
 	BadRequest  = "bad_request" // the request itself is wrong
 	NotFound    = "not_found"
@@ -32,27 +33,27 @@ func (e *Error) Error() string {
 	return strings.TrimSuffix(s+"\n"+(*problem.Problem)(e).ToDo().Words, "\n")
 }
 
-// Advise returns e with a remedy that names commands. It formats as [problem.Say] does.
+// Advise returns a copy of e with a remedy that suggests commands. The arguments are formatted as in [problem.Say].
 func (e Error) Advise(format string, args ...any) *Error {
 	e.Remedy = e.Named.Sprintf(format, args...)
 	return &e
 }
 
-// Suggested serves [problem.CommandsOf].
+// Suggested returns the commands that the error suggests to the operator. [problem.CommandsOf] calls it.
 func (e *Error) Suggested() problem.Commands { return (*problem.Problem)(e).Suggested() }
 
-// ErrorOf returns an error of some kind that has err as its cause.
+// ErrorOf returns an Error of the given kind, with err's message as its cause.
 func ErrorOf(kind string, err error) *Error {
 	return &Error{Kind: kind, Cause: err.Error(), Named: problem.CommandsOf(err)}
 }
 
-// errorJSON is an error as the admin API shows it.
+// errorJSON is the JSON form of an [Error], in which the admin API sends the error to its clients.
 type errorJSON struct {
 	Kind   string   `json:"kind"`
 	Cause  string   `json:"error"`
 	Remedy string   `json:"remedy"`
 	Where  []string `json:"partitions,omitempty"`
-	// Commands are those that Cause and Remedy name.
+	// Commands lists the commands that are mentioned in Cause and Remedy.
 	Commands problem.Commands `json:"commands,omitempty"`
 }
 

@@ -13,20 +13,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Cut is what a start would take from one partition, if clients wrote no more.
-type Cut struct {
+// Truncation is the range of offsets that a failback would truncate from one partition, if clients wrote no further records. It is part of
+// the preview that operators see before a failback.
+type Truncation struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	From      int64  `json:"from"`
 	Offsets   int64  `json:"offsets"` // -1 if the partition's end is not known
 }
 
-// sharedPatience is how long a preview waits for the source.
-const sharedPatience = 5 * time.Second
+// sharedOffsetsTimeout is how long a failback's preview waits for the source to respond.
+const sharedOffsetsTimeout = 5 * time.Second
 
-// previewStart says how much a start would cut. Where the source can't say what it has, everything that was written
-// here counts.
-func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledger.Partition, which string, out *Preview) {
+// previewFailback adds to out how much a failback would truncate. If the source can't report which records it has, all records that clients
+// have written to the destination are counted.
+func (s *Service) previewFailback(ctx context.Context, sel Selection, found []*ledger.Partition, which string, out *Preview) {
 	found = slices.DeleteFunc(slices.Clone(found), func(p *ledger.Partition) bool {
 		return p.Record != nil && p.Record.State != epoch.StateStopped
 	})
@@ -34,37 +35,38 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 	for _, p := range found {
 		topics = append(topics, p.Topic)
 	}
-	ends := s.o.Ends(ctx, slices.Compact(topics))
+	ends := s.o.HighWatermarks(ctx, slices.Compact(topics))
 	shared, err := s.sharedWithSource(ctx, found)
 
 	var offsets int64
 	unknown, refused := 0, 0
 	for i, p := range found {
 		end, known := ends[p.Topic][p.Partition]
-		if p.Record != nil && openNative(&p.Record.Log) != nil {
-			// The brokers report a physical offset, which has to be compared with the source's offsets.
+		if p.Record != nil && openNativeSpan(&p.Record.Log) != nil {
+			// The brokers report their own offset. It is converted to the offset that clients see, so that it can be compared with the
+			// source's offsets.
 			end = p.Record.Log.NativeEnd(end)
 		}
-		c := Cut{Topic: p.Topic, Partition: p.Partition, From: shared[i], Offsets: end - shared[i]}
+		c := Truncation{Topic: p.Topic, Partition: p.Partition, From: shared[i], Offsets: end - shared[i]}
 		switch {
 		case shared[i] < 0:
-			// The owner would refuse the start, so nothing would be cut.
+			// The failback of this partition would be refused, so nothing would be truncated.
 			refused++
 			continue
 		case !known:
 			c.Offsets = -1
 			unknown++
 		case c.Offsets <= 0:
-			// The source has all that is here.
+			// The source has all of the destination's records.
 			continue
 		}
 		offsets += max(c.Offsets, 0)
-		out.Cuts = append(out.Cuts, c)
+		out.Truncations = append(out.Truncations, c)
 	}
 
 	amount := plural.Of(offsets, "offset")
 	switch {
-	case len(out.Cuts) == 0 && refused == 0:
+	case len(out.Truncations) == 0 && refused == 0:
 		out.Effects = append(out.Effects, "A failback here cuts nothing, because the source has all that is here.")
 	case offsets > 0 && err != nil:
 		out.Effects = append(out.Effects,
@@ -83,28 +85,29 @@ func (s *Service) previewStart(ctx context.Context, sel Selection, found []*ledg
 	}
 	out.Effects = append(out.Effects,
 		"Lockstep then mirrors "+which+" again. The copy is read-only, and the source goes on taking the clients' writes.")
-	if len(out.Cuts) > 0 && s.o.Left != nil {
+	if len(out.Truncations) > 0 && s.o.FailedOverTopics != nil {
 		out.Effects = append(out.Effects, out.Commands.Sprintf("The clients stay on the source. Afterwards, %s saves what was cut.",
 			problem.Run("diverged export --all --output cut.jsonl")))
-	} else if len(out.Cuts) > 0 {
-		out.Elsewhere = sel.Command("failover")
+	} else if len(out.Truncations) > 0 {
+		out.SourceCommand = sel.Command("failover")
 		out.Effects = append(out.Effects,
 			"If clients are to take these records back to the source, change nothing here. Let a Lockstep in front of the source "+
-				"mirror from here (docs/how-to/two-parts.md). When it has caught up, run this there:", out.Elsewhere.String())
+				"mirror from here (docs/how-to/two-parts.md). When it has caught up, run this there:", out.SourceCommand.String())
 	}
 }
 
-// sharedWithSource returns for each partition the offset below which a start keeps its log. With an error, those are
-// the offsets at which the partitions stopped.
+// sharedWithSource returns for each partition the offset below which a failback would keep the destination's records. If the error is not
+// nil, it returns the offsets at which the partitions failed over instead.
 func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partition) ([]int64, error) {
 	out := make([]int64, len(found))
 	var recs []*ledger.PartitionState
 	var places []int
 	for i, p := range found {
 		if p.Record == nil {
-			// The ledger has no record of the partition. At two sites, the other cluster knows how much of it was copied there.
-			if s.o.LeftAt != nil {
-				out[i] = s.o.LeftAt(p.Topic, p.Partition)
+			// The ledger has no state for the partition. At two sites, the other cluster's ledger shows how much of the partition was
+			// copied to that cluster.
+			if s.o.FailoverOffset != nil {
+				out[i] = s.o.FailoverOffset(p.Topic, p.Partition)
 			}
 			continue
 		}
@@ -115,12 +118,12 @@ func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partitio
 		}
 	}
 
-	if s.o.Shared == nil || len(recs) == 0 {
+	if s.o.SharedOffsets == nil || len(recs) == 0 {
 		return out, nil
 	}
-	ctx, cancel := transit.WithTimeout(ctx, sharedPatience)
+	ctx, cancel := transit.WithTimeout(ctx, sharedOffsetsTimeout)
 	defer cancel()
-	shared, err := s.o.Shared(ctx, recs)
+	shared, err := s.o.SharedOffsets(ctx, recs)
 	for i, upTo := range shared {
 		out[places[i]] = upTo
 	}

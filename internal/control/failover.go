@@ -17,25 +17,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// stop fails the selected topics over. It writes a command for each partition that the ledger knows. For each mirror it also writes
-// an order, a ledger entry that asks an instance to look at the source for new partitions and to stop those too. Unless r.Now is set,
-// a partition first catches up with the source.
-func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
-	// An instance of an older release could not read a command that catches up, so the stop then does without.
-	r.Now = r.Now || s.olderInstance()
-	if err := s.keepOrphans(ctx, r); err != nil {
+// failOver fails the selected topics over. It stores a command for each partition that is in the ledger. For each mirror it also stores a
+// failover order, a ledger entry that makes an instance search the source for new partitions and fail them over too. Unless r.Now is set,
+// each partition first catches up with the source.
+func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
+	// An instance of an older release could not read a command that includes catching up. So if such an instance is running, the failover
+	// skips catching up.
+	r.Now = r.Now || s.hasOlderInstance()
+	if err := s.makeOrphansWritable(ctx, r); err != nil {
 		return nil, err
 	}
 
 	found, err := s.find(r.Selection, true, nil)
 	var e *Error
 	notFound := errors.As(err, &e) && e.Kind == NotFound
-	// A poll only waits for an earlier request, and a stop that skips catching up doesn't ask the source.
+	// A poll only waits for an earlier request, and a failover that skips catching up doesn't contact the source.
 	mayAskSource := !r.Poll && !r.Now
 	if notFound && mayAskSource {
-		// The source may have created the topic since the mirror last listed its topics. Nothing is stopped before it is found, so
-		// that a mistyped name still changes nothing.
-		err = s.lookAtSources(ctx, r)
+		// The source may have created the topic since the mirror last listed the source's topics. Nothing is failed over until the topic is
+		// found, so that a mistyped name still changes nothing.
+		err = s.discoverTopics(ctx, r)
 		if err == nil {
 			found, err = s.find(r.Selection, true, nil)
 		}
@@ -43,62 +44,64 @@ func (s *Service) stop(ctx context.Context, r Request) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.allowed(r, found); err != nil {
+	if err := s.checkAllowed(r, found); err != nil {
 		return nil, err
 	}
 
-	mirrors := s.mirrorsOf(r.Selection, found)
+	mirrors := s.mirrorsToSearch(r.Selection, found)
 	var seqs map[string]int64
 	if !r.Poll {
 		now := s.o.Now()
-		seqs, err = s.write(ctx, r, found, now)
+		seqs, err = s.writeCommands(ctx, r, found, now)
 		if err != nil {
 			return nil, err
 		}
-		// The first partition's owner is to carry the orders out, because the stop has to wait for that instance anyway.
-		if err := s.order(ctx, r, mirrors, ledger.FailoverOrder{LedgerPartition: found[0].LedgerPartition, At: now.UTC()}); err != nil {
+		// The orders are addressed to the instance that mirrors the first partition, because the failover has to wait for that instance
+		// anyway.
+		if err := s.writeOrders(ctx, r, mirrors, ledger.FailoverOrder{LedgerPartition: found[0].LedgerPartition, At: now.UTC()}); err != nil {
 			return nil, err
 		}
 	}
-	return s.awaitStop(ctx, r, mirrors, seqs)
+	return s.awaitFailover(ctx, r, mirrors, seqs)
 }
 
-// olderInstance reports whether a live instance could not read a command that
-// catches up. A source may die in the middle of a rolling upgrade.
-func (s *Service) olderInstance() bool {
+// hasOlderInstance reports whether a live instance runs a release that can't read a failover command that includes catching up. This
+// matters because a source may be lost in the middle of a rolling upgrade.
+func (s *Service) hasOlderInstance() bool {
 	return !ledger.AllSupportMoves(s.o.View.Instances(), s.o.Now())
 }
 
-// awaitStop waits, for as long as the request allows, until the sources' new topics are known and all partitions have stopped.
-// seqs has the sequence numbers of the commands that this request has written.
-func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, seqs map[string]int64) (*Result, error) {
+// awaitFailover waits until the sources' new topics are known and all partitions have failed over, but no longer than the request allows.
+// seqs has the sequence numbers of the commands that this request has stored.
+func (s *Service) awaitFailover(ctx context.Context, r Request, mirrors []string, seqs map[string]int64) (*Result, error) {
 	limit, cancel := context.WithTimeout(ctx, r.wait())
 	defer cancel()
-	answers, answered := s.awaitOrders(limit, r.Selection, mirrors)
-	// The orders may have brought in new partitions, so the selection is looked up again.
+	results, allFinal := s.awaitOrders(limit, r.Selection, mirrors)
+	// The search of the sources may have added new partitions to the ledger, so the selection is looked up again.
 	found, err := s.find(r.Selection, true, nil)
 	if err != nil {
 		return nil, err
 	}
 
-	report := topicsOf(answers, mirrors, r.Now)
-	report.OlderRelease = s.olderInstance()
-	var whole bool
-	if answered {
-		found, whole = report.takeOutNewcomers(found, answers)
+	report := newFailoverReport(results, mirrors, r.Now)
+	report.OlderRelease = s.hasOlderInstance()
+	var listComplete bool
+	if allFinal {
+		found, listComplete = report.dropNewPartitions(found, results)
 	}
-	res := s.await(limit, r, found, seqs)
-	// While the list of partitions may be incomplete, "done" could leave a new topic of the source behind unnoticed.
-	res.Done = res.Done && whole
-	res.StopReport = report
-	report.Listing = !whole
-	if !res.Over() {
+	res := s.awaitOutcomes(limit, r, found, seqs)
+	// The failover is not reported as done while the list of partitions may be incomplete. Otherwise a new topic of the source could be
+	// missed unnoticed.
+	res.Done = res.Done && listComplete
+	res.FailoverReport = report
+	report.Listing = !listComplete
+	if !res.IsFinal() {
 		s.addProgress(report, found)
 		return res, nil
 	}
 
-	s.lostCopies(r.Selection, report)
-	report.judge(res.Partitions)
+	s.addDeletedCopies(r.Selection, report)
+	report.finish(res.Partitions)
 
 	var stopped []*ledger.Partition
 	for i, p := range found {
@@ -106,16 +109,16 @@ func (s *Service) awaitStop(ctx context.Context, r Request, mirrors []string, se
 			stopped = append(stopped, cmp.Or(s.o.View.Partition(p.Topic, p.Partition), p))
 		}
 	}
-	res.Groups = s.groupsAtStop(ctx, stopped)
+	res.Groups = s.groupsAtFailover(ctx, stopped)
 	report.Configs = append(confignote.SyncWarnings(s.o.View, stopped), confignote.Await(ctx, s.o.View, stopped)...)
 	return res, nil
 }
 
-// mirrorsOf names the mirrors whose sources may have selected partitions that the ledger lacks. found holds the selected partitions
-// that the ledger has, or is nil if they were not looked up.
-func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
+// mirrorsToSearch returns the names of the mirrors whose sources may have selected partitions that are not in the ledger yet. found holds
+// the selected partitions that are in the ledger, or is nil if they were not looked up.
+func (s *Service) mirrorsToSearch(sel Selection, found []*ledger.Partition) []string {
 	set := map[string]bool{}
-	for _, m := range s.Declared() {
+	for _, m := range s.DeclaredMirrors() {
 		set[m.Name] = s.o.RunsMirrors
 	}
 	for _, i := range s.o.View.Instances() {
@@ -123,12 +126,12 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 			set[m] = set[m] || s.o.Now().Before(i.Lease.Add(ledger.FailoverOrderTTL))
 		}
 	}
-	// Each true result leaves a mirror out.
+	// A mirror is left out if the function returns true.
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(set)), func(m string) bool {
 		hasRunLately := set[m]
 		switch {
 		case !hasRunLately:
-			// No instance runs the mirror or has run it lately, so nobody would ask its source.
+			// No instance runs the mirror or has run it lately, so no instance would search its source.
 			return true
 		case wavenote.Deleted(s.o.View, m):
 			// An operator has deleted the mirror.
@@ -137,33 +140,34 @@ func (s *Service) mirrorsOf(sel Selection, found []*ledger.Partition) []string {
 			// The selection names another mirror.
 			return true
 		case len(sel.Topics) > 0 && found != nil:
-			// The named topics have been found, so only the sources of their own mirrors can have more partitions of them.
+			// The named topics have been found in the ledger. Only the sources of these topics' mirrors can have more partitions of them.
 			return !slices.ContainsFunc(found, func(p *ledger.Partition) bool { return mirrorOf(p) == m })
 		}
 		return false
 	})
 }
 
-// orderID is the same for every run of one command, on every instance.
+// orderID returns the id of the ledger entry that orders a search of a mirror's source for the selected topics. Repeating a request gives
+// the same id, on every instance.
 func orderID(mirror string, sel Selection) string {
 	sum := sha256.Sum256([]byte(strings.Join(slices.Sorted(slices.Values(sel.Topics)), " ") + "\x00" + sel.Regex))
 	return fmt.Sprintf("%s.%x", mirror, sum[:8])
 }
 
-// order writes o for each mirror, unless the same order is under way. A stop
-// that is not to catch up takes the orders back instead.
-func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledger.FailoverOrder) error {
+// writeOrders stores the order o, which makes an instance search a source for new partitions, for each of the mirrors. It skips a mirror
+// for which the same order is already under way. For a failover that skips catching up, writeOrders deletes the existing orders instead.
+func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, o ledger.FailoverOrder) error {
 	o.Topics = r.Topics
 	o.Regex = r.Regex
-	o.By = r.by()
+	o.By = r.origin()
 	for _, o.Mirror = range mirrors {
 		id := orderID(o.Mirror, r.Selection)
 		var err error
 		switch old, a := s.o.View.FailoverOrder(id, s.o.Now()); {
 		case r.Now && old != nil:
-			// This stop doesn't wait for the source, so it takes the earlier order and its result back.
+			// This failover doesn't wait for the source, so it deletes the earlier order and that order's result.
 			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))
-		case !r.Now && !underWay(old, a, o.DiscoverOnly):
+		case !r.Now && !orderUnderWay(old, a, o.DiscoverOnly):
 			// An order that is under way is not written again, because an instance would then begin its search anew.
 			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.New(id, o))
 		}
@@ -174,88 +178,89 @@ func (s *Service) order(ctx context.Context, r Request, mirrors []string, o ledg
 	return nil
 }
 
-// underWay reports whether the stored order old, which may be nil, will still do what a new one would. response is its result
-// so far, and lookOnly says that the new order would only mirror new partitions, and not stop them.
-func underWay(old *ledger.FailoverOrder, response ledger.FailoverTopics, lookOnly bool) bool {
+// orderUnderWay reports whether the stored order old, which may be nil, is still running and covers everything that a new order would do.
+// result is the old order's result so far. lookOnly means that the new order would only mirror new partitions, and not fail them over.
+func orderUnderWay(old *ledger.FailoverOrder, result ledger.FailoverTopics, lookOnly bool) bool {
 	switch {
 	case old == nil:
 		return false
-	case response.Done:
-		// The old order is over, and the source may have got more topics since.
+	case result.Done:
+		// The old order has finished, and more topics may have been created on the source since.
 		return false
 	case old.DiscoverOnly && !lookOnly:
-		// The old order would mirror the new partitions, but not stop them.
+		// The old order would mirror the new partitions, but not fail them over.
 		return false
 	}
 	return true
 }
 
-// awaitOrders waits until ctx ends for the answers to a selection's orders. It
-// returns them by mirror, and reports whether all are final.
+// awaitOrders waits until the mirrors' sources have been searched for the selected topics, or until ctx ends. It returns the results by
+// mirror, and reports whether all results are final.
 func (s *Service) awaitOrders(ctx context.Context, sel Selection, mirrors []string) (map[string]ledger.FailoverTopics, bool) {
-	var answers map[string]ledger.FailoverTopics
+	var results map[string]ledger.FailoverTopics
 	done := s.o.View.Until(ctx, func() (done bool) {
-		answers = map[string]ledger.FailoverTopics{}
+		results = map[string]ledger.FailoverTopics{}
 		done = true
 		for _, m := range mirrors {
 			if o, a := s.o.View.FailoverOrder(orderID(m, sel), s.o.Now()); o != nil {
-				answers[m] = a
+				results[m] = a
 				done = done && a.Done
 			}
 		}
 		return done
 	})
-	return answers, done
+	return results, done
 }
 
-// lookWait bounds the search for a topic that the ledger lacks. Together with
-// MaxWait it stays below the time that clients allow a request.
-const lookWait = 15 * time.Second
+// discoveryTimeout limits the search of the sources for a topic that is not in the ledger. The sum of this timeout and MaxWait is below the
+// request timeout of the admin API's clients.
+const discoveryTimeout = 15 * time.Second
 
-// lookAtSources has the selected topics mirrored, if a source has them.
-func (s *Service) lookAtSources(ctx context.Context, r Request) error {
-	ctx, cancel := context.WithTimeout(ctx, lookWait)
+// discoverTopics makes the mirrors search their sources for the selected topics, and begin to mirror the topics that they find.
+func (s *Service) discoverTopics(ctx context.Context, r Request) error {
+	ctx, cancel := context.WithTimeout(ctx, discoveryTimeout)
 	defer cancel()
-	mirrors := s.mirrorsOf(r.Selection, nil)
-	if err := s.order(ctx, r, mirrors, ledger.FailoverOrder{DiscoverOnly: true, At: s.o.Now().UTC()}); err != nil {
+	mirrors := s.mirrorsToSearch(r.Selection, nil)
+	if err := s.writeOrders(ctx, r, mirrors, ledger.FailoverOrder{DiscoverOnly: true, At: s.o.Now().UTC()}); err != nil {
 		return err
 	}
-	s.awaitOrders(ctx, r.Selection, mirrors) // the caller looks at the ledger either way
+	s.awaitOrders(ctx, r.Selection, mirrors) // The result is ignored, because the caller reads the ledger in any case.
 	return nil
 }
 
-// takeOutNewcomers removes the partitions that were first mirrored after the stop had listed the source's topics. They have no
-// command to stop, so waiting for them would never end. whole is false while this instance has not read the ledger entry of every
-// partition that an order found.
-func (rep *StopReport) takeOutNewcomers(
+// dropNewPartitions removes from found the partitions that were first mirrored after the failover had listed the source's topics. These
+// partitions have no failover command, so waiting for them would never end. listComplete is false until this instance has read the ledger
+// entries of all partitions that the search of the sources has found.
+func (rep *FailoverReport) dropNewPartitions(
 	found []*ledger.Partition,
-	answers map[string]ledger.FailoverTopics,
-) (kept []*ledger.Partition, whole bool) {
+	results map[string]ledger.FailoverTopics,
+) (kept []*ledger.Partition, listComplete bool) {
 	count := map[string]int32{}
-	var newcomers []*ledger.Partition
+	var added []*ledger.Partition
 	for _, p := range found {
 		runsWithoutCommand := p.Command == nil && p.Err == nil && stateOf(p) != epoch.StateStopped
-		// New has the number of partitions of each topic in which the stop's order has found new ones. The order stops the
-		// partitions below that number, so they are no newcomers.
-		if runsWithoutCommand && p.Partition >= answers[mirrorOf(p)].New[p.Topic] {
-			newcomers = append(newcomers, p)
+		// New has the partition count of each topic in which the failover's search has found new partitions. The search fails over all
+		// partitions below that count, so these partitions are kept.
+		if runsWithoutCommand && p.Partition >= results[mirrorOf(p)].New[p.Topic] {
+			added = append(added, p)
 			continue
 		}
 		kept = append(kept, p)
 		count[p.Topic]++
 	}
 	if len(kept) == 0 {
-		// Only newcomers are selected. With no partition left to wait for, the stop would count as done.
+		// All selected partitions are new. If they were removed, no partition would be left to wait for, and the failover would be reported
+		// as done.
 		return found, false
 	}
 
-	for _, p := range newcomers {
+	for _, p := range added {
 		if rep.LeftOut[p.Topic] == "" {
 			rep.LeftOut[p.Topic] = "it has partitions that appeared meanwhile and take no writes yet: run the failover again"
 		}
 	}
 
-	for _, a := range answers {
+	for _, a := range results {
 		for topic, n := range a.New {
 			if count[topic] < n {
 				return kept, false

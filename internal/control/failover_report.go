@@ -8,86 +8,88 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// StopReport is the part of a stop's [Result] that concerns all partitions.
-type StopReport struct {
-	// Complete reports that the stop is done, that the sources were asked for
-	// their topics and ends, and that all of it is here.
+// FailoverReport is the summary of a failover over all selected partitions, as part of the [Result] that the operator gets. It says whether
+// the destination has all of the source's records, and which topics were left out.
+type FailoverReport struct {
+	// Complete is true if the failover is done, the sources have reported their topics and end offsets, and the destination has all their
+	// records.
 	Complete bool `json:"complete"`
-	// Behind is how many offsets a stop that is not done still has to mirror.
-	// It is -1 until an owner has said so.
+	// Behind is how many offsets an unfinished failover still has to mirror. It is -1 until an instance has reported its progress.
 	Behind int64 `json:"behind"`
-	// Listing reports that the sources' new topics are still being looked for.
+	// Listing is true while the sources are still being searched for new topics.
 	Listing bool `json:"listing,omitempty"`
-	// OlderRelease reports that an instance runs a release that can't catch up. The stop then behaves as with
-	// Request.Now.
+	// OlderRelease is true if an instance runs a release that can't catch up with the source before a failover. The failover then behaves
+	// as if Request.Now were set.
 	OlderRelease bool `json:"older_release,omitempty"`
-	// Writers are the topics that are still written to on the source.
+	// Writers lists the topics that producers are still writing to on the source.
 	Writers map[string]ledger.WriteActivity `json:"writers,omitempty"`
-	// NewTopics had partitions that were first mirrored by this stop.
+	// NewTopics lists the topics with partitions that were first mirrored during this failover.
 	NewTopics []string `json:"new_topics,omitempty"`
-	// LeftOut are selected topics of a source that are not here or not stopped,
-	// each with the reason.
+	// LeftOut lists the selected topics of a source that are missing on the destination or were not failed over, each with the reason.
 	LeftOut map[string]string `json:"left_out,omitempty"`
-	// Unlisted are the mirrors whose source did not list its topics, each with the reason.
+	// Unlisted names the mirrors whose source's topics could not be listed, each with the reason.
 	Unlisted map[string]string `json:"unlisted,omitempty"`
-	// Configs has a sentence for each config or ACL that is not as the source had it.
+	// Configs has a sentence for each config or ACL that differs from the source's.
 	Configs []string `json:"configs,omitempty"`
 }
 
-// Report says how much of its source a STOPPED partition holds.
-type Report struct {
-	Asked     bool      `json:"asked"`          // the source told the stop its end
-	Heard     time.Time `json:"heard,omitzero"` // records that the source acknowledged later may be missing
-	SourceEnd int64     `json:"source_end"`     // its last known end; -1: not known
-	Missing   int64     `json:"missing"`        // offsets that it is known to have and that are not here; -1: not known
-	Complete  bool      `json:"complete"`       // it was asked, and all that it had is here
+// Completeness says whether a failed-over partition has all records of its source, and how many offsets are missing. Operators get it for
+// each partition in the result of a failover.
+type Completeness struct {
+	SourceResponded bool      `json:"asked"`          // the source reported its end offset during the failover
+	AsOf            time.Time `json:"heard,omitzero"` // records that the source acknowledged after this time may be missing
+	SourceEnd       int64     `json:"source_end"`     // the source's last known end offset; -1 if unknown
+	// Missing is the number of offsets that the source is known to have and that the destination lacks. It is -1 if the number is unknown.
+	Missing  int64 `json:"missing"`
+	Complete bool  `json:"complete"` // the source responded, and the destination has all its records
 }
 
-// Report judges a STOPPED partition.
-func (p *Partition) Report() Report {
-	l := p.Left
+// CheckCompleteness reports whether a STOPPED partition has all records of its source.
+func (p *Partition) CheckCompleteness() Completeness {
+	l := p.LastFailover
 	if l == nil {
-		// Left holds how far the partition was mirrored at its failover. Without it, nothing is known about missing records.
-		return Report{SourceEnd: -1, Missing: -1}
+		// LastFailover says how far the partition was mirrored at its failover. Without it, nothing is known about missing records.
+		return Completeness{SourceEnd: -1, Missing: -1}
 	}
-	r := Report{Asked: l.Asked, Heard: l.Heard, SourceEnd: l.SourceEnd, Missing: -1}
+	r := Completeness{SourceResponded: l.Asked, AsOf: l.Heard, SourceEnd: l.SourceEnd, Missing: -1}
 	switch {
-	case p.Late != nil:
-		// The source's late records have been counted since the stop, which is newer than what the stop knew.
-		r.SourceEnd = p.Late.SourceEnd
-		r.Missing = p.Late.Offsets
-		r.Heard = p.Late.Seen
+	case p.Diverged != nil:
+		// The records that only the source has were counted after the failover, so this count is newer than the failover's own numbers.
+		r.SourceEnd = p.Diverged.SourceEnd
+		r.Missing = p.Diverged.Offsets
+		r.AsOf = p.Diverged.Seen
 	case l.SourceEnd >= 0 && l.Offset >= 0:
 		r.Missing = max(l.SourceEnd-l.Offset, 0)
 	}
 
-	// The partition counts as complete only if nothing casts doubt on that.
+	// The partition is complete only if none of the following cases applies.
 	switch {
 	case !l.Asked:
-		// The source did not tell the stop its end, so it may have more than is known.
+		// The source did not report its end offset during the failover, so it may have more records than is known.
 	case r.Missing != 0:
-		// Offsets of the source are missing here, or their number is unknown.
+		// Offsets of the source are missing on the destination, or their number is unknown.
 	case l.Why != "":
-		// Something kept the stop from catching up with the source.
+		// Something kept the failover from catching up with the source.
 	case l.Writing != nil:
 		// The source's log was still growing.
 	case len(l.Open) > 0 || l.Part:
-		// Open transactions were left out, or the last transaction may be here only in part.
+		// Open transactions were left out, or the destination may have only a part of the last transaction.
 	case l.Trimmed:
 		// The destination's retention had deleted records that the source still kept.
-	case p.Lacks:
-		// The stop rebuilt a compacted log without the source, so the values of some keys may be missing.
+	case p.MayLackValues:
+		// The failover rebuilt a compacted log without the source, so the values of some keys may be missing.
 	default:
 		r.Complete = true
 	}
 	return r
 }
 
-// topicsOf begins a report with the answers to the stop's orders.
-func topicsOf(answers map[string]ledger.FailoverTopics, mirrors []string, now bool) *StopReport {
-	rep := &StopReport{Writers: map[string]ledger.WriteActivity{}, LeftOut: map[string]string{}, Unlisted: map[string]string{}}
+// newFailoverReport returns a report that contains the results of searching the mirrors' sources for new topics. now is true if the
+// failover skips catching up.
+func newFailoverReport(results map[string]ledger.FailoverTopics, mirrors []string, now bool) *FailoverReport {
+	rep := &FailoverReport{Writers: map[string]ledger.WriteActivity{}, LeftOut: map[string]string{}, Unlisted: map[string]string{}}
 	for _, m := range mirrors {
-		a, ordered := answers[m]
+		a, ordered := results[m]
 		switch {
 		case now || !ordered:
 			rep.Unlisted[m] = "it was not asked"
@@ -101,14 +103,14 @@ func topicsOf(answers map[string]ledger.FailoverTopics, mirrors []string, now bo
 	return rep
 }
 
-func (rep *StopReport) addWriter(topic string, w ledger.WriteActivity) {
+func (rep *FailoverReport) addWriter(topic string, w ledger.WriteActivity) {
 	sum := rep.Writers[topic]
 	sum.Add(w)
 	rep.Writers[topic] = sum
 }
 
-// judge finishes the report of a stop that is over.
-func (rep *StopReport) judge(parts []Outcome) {
+// finish completes the report of a failover that has ended, and sets the Completeness of each partition that has failed over.
+func (rep *FailoverReport) finish(parts []Outcome) {
 	rep.Complete = len(rep.LeftOut) == 0 && len(rep.Unlisted) == 0
 	for i := range parts {
 		o := &parts[i]
@@ -116,30 +118,31 @@ func (rep *StopReport) judge(parts []Outcome) {
 			rep.Complete = false
 			continue
 		}
-		o.Verdict = new(o.Report())
-		rep.Complete = rep.Complete && o.Verdict.Complete
-		if o.Left != nil && o.Left.Writing != nil {
-			rep.addWriter(o.Topic, *o.Left.Writing)
+		o.Completeness = new(o.CheckCompleteness())
+		rep.Complete = rep.Complete && o.Completeness.Complete
+		if o.LastFailover != nil && o.LastFailover.Writing != nil {
+			rep.addWriter(o.Topic, *o.LastFailover.Writing)
 		}
 	}
 }
 
-// catchesUp reports whether a partition's failover is waiting for the mirror to reach the source's end.
-func catchesUp(p *ledger.Partition) bool {
+// isCatchingUp reports whether a partition's failover is waiting for the mirror to reach the source's end.
+func isCatchingUp(p *ledger.Partition) bool {
 	if p == nil || p.Record == nil {
-		// The partition's ledger entry is missing or unreadable, so nothing tells whether its command has been carried out.
+		// The partition's ledger entry is missing or unreadable, so it is unknown whether the partition's command has been carried out.
 		return false
 	}
-	// The instance that mirrors the partition leaves a stop command with CatchUp pending until it has reached the source's end.
+	// A failover command with CatchUp stays pending until the partition has been copied up to the source's end.
 	return p.Command != nil && p.Command.CatchUp && p.Pending()
 }
 
-// addProgress adds the owners' progress notes for the partitions that are catching up.
-func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
-	topics := map[int64]map[string]bool{} // by the time of their commands
+// addProgress adds to rep the progress of the partitions that are catching up with the source. The instances that mirror these partitions
+// publish the progress as notes in the ledger.
+func (s *Service) addProgress(rep *FailoverReport, found []*ledger.Partition) {
+	topics := map[int64]map[string]bool{} // the topics that are catching up, by the time of their failover commands
 	for _, p := range found {
 		p = s.o.View.Partition(p.Topic, p.Partition)
-		if catchesUp(p) {
+		if isCatchingUp(p) {
 			at := p.Command.At.UnixNano()
 			if topics[at] == nil {
 				topics[at] = map[string]bool{}
@@ -150,12 +153,13 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 
 	rep.Behind = -1
 	for _, n := range ledger.FailoverProgressNote.All(s.o.View) {
-		p, err := ledger.FailoverProgressNote.Read(n) // like a note that is not written yet, it only leaves a count out
+		// An unreadable note is skipped like a note that is not written yet. Only its counts are then missing.
+		p, err := ledger.FailoverProgressNote.Read(n)
 		switch {
 		case err != nil:
 			continue
 		case topics[p.At.UnixNano()] == nil:
-			// The note is about another stop, or about partitions that are no longer catching up.
+			// The note is about another failover, or about partitions that are no longer catching up.
 			continue
 		case s.o.Now().Sub(p.Written) > progressLife:
 			// The instance that wrote the note has probably died.
@@ -174,5 +178,6 @@ func (s *Service) addProgress(rep *StopReport, found []*ledger.Partition) {
 	}
 }
 
-// progressLife is the age at which a progress note is ignored, because its instance has probably died.
+// progressLife is the age at which a ledger note about a failover's progress is ignored, because the instance that wrote the note has
+// probably died.
 const progressLife = 15 * time.Second

@@ -17,7 +17,7 @@ func TestStopNowOvertakes(t *testing.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateMirroring)
 		for i, now := range []bool{false, true, false} {
-			res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}, Now: now})
+			res, err := s.svc.Command(t.Context(), Request{Verb: Failover, Selection: Selection{All: true}, Now: now})
 			require.NoError(t, err)
 			require.Equal(t, i == 0, res.Partitions[0].CatchingUp)
 			require.False(t, res.Complete)
@@ -36,7 +36,7 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 			r.Left = &ledger.Left{Offset: 5, SourceEnd: 5, Asked: true, Heard: time.Now()}
 		})
 		s.svc.o.RunsMirrors = true
-		r := Request{Verb: Stop, Selection: Selection{All: true}}
+		r := Request{Verb: Failover, Selection: Selection{All: true}}
 		res, err := s.svc.Command(t.Context(), r)
 		require.NoError(t, err)
 		require.False(t, res.Done)
@@ -72,7 +72,7 @@ func TestStopDuringAnUpgrade(t *testing.T) {
 			Mirrors: map[string]map[string]string{"dc1": {}},
 		}))
 		require.Eventually(t, func() bool { return len(s.view.Instances()) == 1 }, time.Minute, time.Millisecond)
-		res, err := s.svc.Command(t.Context(), Request{Verb: Stop, Selection: Selection{All: true}})
+		res, err := s.svc.Command(t.Context(), Request{Verb: Failover, Selection: Selection{All: true}})
 		require.NoError(t, err)
 		require.True(t, res.OlderRelease)
 		value, err := s.view.Command("a", 0).Encode()

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// Group is a consumer group's offset in one partition, as that partition's owner knows it. Unknown numbers are -1. If
-// no offset of the group is known, Partition is -1 and Topic is empty.
+// Group is the admin API's description of a consumer group's committed offset for one partition: the offset on both clusters, and whether
+// it is in sync. The data comes from the instance that mirrors the partition. Unknown numbers are -1. If no offset of the group is known,
+// Partition is -1 and Topic is empty.
 type Group struct {
 	Mirror            string    `json:"mirror"`
 	Group             string    `json:"group"`
@@ -15,16 +16,17 @@ type Group struct {
 	Partition         int32     `json:"partition"`
 	SourceOffset      int64     `json:"source_offset"`
 	DestinationOffset int64     `json:"destination_offset"`
-	Epoch             int32     `json:"epoch"` // committed with the destination's offset
+	Epoch             int32     `json:"epoch"` // the leader epoch that is committed with DestinationOffset
 	Lag               int64     `json:"lag"`   // offsets that the group has yet to read on the destination
-	State             string    `json:"state"` // synced, or why not
+	State             string    `json:"state"` // "synced", or the reason why the offset is not in sync
 	Error             string    `json:"error,omitempty"`
 	Since             time.Time `json:"since"`           // when State began
-	Synced            time.Time `json:"synced,omitzero"` // when the offset was last in step
-	AgeSeconds        float64   `json:"age_seconds"`     // since then; -1: never
+	Synced            time.Time `json:"synced,omitzero"` // when the offset was last in sync
+	AgeSeconds        float64   `json:"age_seconds"`     // seconds since Synced; -1 if the offset was never in sync
 }
 
-// GroupSelection selects groups and topics.
+// GroupSelection is the filter of a query for consumer groups' offsets. It selects topics, and selects groups by name or by a regular
+// expression.
 type GroupSelection struct {
 	Selection
 	Groups     []string

@@ -14,35 +14,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// GroupHooks lets the verbs query the sync of groups.
+// GroupHooks holds the callbacks through which the [Service] finds out whether a mirror copies consumer groups' offsets.
 type GroupHooks struct {
-	// Off reports whether a mirror has groups.enabled set to false. It may be nil.
-	Off func(mirror string) bool
+	// SyncDisabled reports whether a mirror has groups.enabled set to false. It may be nil.
+	SyncDisabled func(mirror string) bool
 }
 
-// GroupReport says where the groups stand after a stop or a sync on demand.
+// GroupReport summarises how many consumer groups have their offsets in sync on the destination, and lists the offsets that are not in
+// sync. Operators get it after a failover, and after a sync that they have requested.
 type GroupReport struct {
-	InStep    int `json:"in_step"`
-	NotInStep int `json:"not_in_step"`
-	// Asked reports whether the source answered for all groups. Otherwise its
-	// commits after Heard are not known.
-	Asked bool      `json:"asked"`
-	Heard time.Time `json:"heard,omitzero"`
-	// Unknown counts the partitions about whose groups nothing is known, and Off
-	// those whose mirror does not sync groups.
-	Unknown int           `json:"unknown_partitions"`
-	Off     int           `json:"disabled_partitions"`
-	Offsets []GroupOffset `json:"offsets"` // those that are not in step
-	// Unlisted counts further ones, whose groups may be counted in InStep.
+	InSync    int `json:"in_step"`
+	NotInSync int `json:"not_in_step"`
+	// SourceResponded is true if the source has returned the offsets of all groups. Otherwise, commits on the source after LastResponse are
+	// unknown.
+	SourceResponded bool      `json:"asked"`
+	LastResponse    time.Time `json:"heard,omitzero"`
+	// Unknown counts the partitions for which no information about groups is available. Disabled counts the partitions whose mirror does
+	// not sync groups.
+	Unknown  int              `json:"unknown_partitions"`
+	Disabled int              `json:"disabled_partitions"`
+	Offsets  []UnsyncedOffset `json:"offsets"` // the offsets that are not in sync
+	// Unlisted counts the offsets that are not in sync and that Offsets omits. Their groups may still be counted in InSync.
 	Unlisted int `json:"unlisted_offsets,omitempty"`
-	// Waiting reports whether offsets in the state output_behind may still follow.
+	// Waiting is true if offsets in the state output_behind may still be copied.
 	Waiting  bool     `json:"waiting,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// GroupOffset is a group's offset of one partition that is not in step. An offset
-// is -1 if there is none or it is not known.
-type GroupOffset struct {
+// UnsyncedOffset describes a consumer group's committed offset for one partition that is not in sync between the source and the
+// destination, and gives the reason. It is listed in a [GroupReport]. An offset is -1 if there is none or if it is unknown.
+type UnsyncedOffset struct {
 	Group             string `json:"group"`
 	Topic             string `json:"topic"`
 	Partition         int32  `json:"partition"`
@@ -50,26 +51,28 @@ type GroupOffset struct {
 	DestinationOffset int64  `json:"destination_offset"`
 	State             string `json:"state"`
 	Error             string `json:"error,omitempty"`
-	Owed              bool   `json:"owed"` // Lockstep keeps trying to write it
+	Retrying          bool   `json:"owed"` // Lockstep keeps trying to commit the offset on the destination
 	// Skips is the number of records that the group would skip, because a client committed beyond the source's offset.
 	Skips int64 `json:"would_skip,omitempty"`
 }
 
-// GroupSyncRequest asks for a sync of groups now.
+// GroupSyncRequest is an operator's request to copy consumer groups' offsets to the destination immediately. It is the body of POST
+// /v1/groups/sync.
 type GroupSyncRequest struct {
 	Selection
 	Groups []string `json:"groups,omitempty"`
-	// Force also writes offsets that wait for output, and moves groups forward that
-	// have committed here since the stop.
+	// Force also commits offsets that are held back until the records that the group has produced are mirrored. It also moves groups
+	// forward that have committed on the destination since the failover.
 	Force bool `json:"force,omitempty"`
-	// Rewind sets groups back to the source's offset that would skip records.
+	// Rewind resets a group to the source's offset if the group's offset on the destination would make it skip records.
 	Rewind     bool `json:"rewind,omitempty"`
 	WaitMillis int  `json:"wait_ms,omitempty"`
-	// Seq continues to wait for the request that an earlier answer named.
+	// Seq, if not 0, continues to wait for an earlier request. Its value comes from the response to that request.
 	Seq int64 `json:"seq,omitempty"`
 }
 
-// GroupSyncResult reports the progress of a sync on demand.
+// GroupSyncResult is the response to a [GroupSyncRequest]. It says whether the requested copying of consumer groups' offsets has finished,
+// and which offsets are not in sync.
 type GroupSyncResult struct {
 	Seq    int64        `json:"seq"`
 	Done   bool         `json:"done"`
@@ -77,15 +80,16 @@ type GroupSyncResult struct {
 }
 
 const (
-	// groupRequestLife keeps a forced sync from happening long after it was wanted.
+	// groupRequestLife is how long a request for a sync stays valid. The limit keeps a forced sync from happening long after it was
+	// requested.
 	groupRequestLife = 2 * time.Minute
-	// groupsCatchUp is how long a finished stop waits for offsets that may still follow.
+	// groupsCatchUp is how long a finished failover waits for group offsets that may still be copied.
 	groupsCatchUp = 3 * time.Second
 	groupsPoll    = 100 * time.Millisecond
 )
 
-// groupsAtStop reports on the groups of STOPPED partitions.
-func (s *Service) groupsAtStop(ctx context.Context, parts []*ledger.Partition, others ...*groupreport.Report) *GroupReport {
+// groupsAtFailover reports whether the consumer groups' offsets for STOPPED partitions are in sync.
+func (s *Service) groupsAtFailover(ctx context.Context, parts []*ledger.Partition, others ...*groupreport.Report) *GroupReport {
 	var out *GroupReport
 	pollFor(ctx, groupsCatchUp, func() bool {
 		out, _ = s.groupReport(parts, nil, func(p *ledger.Partition, r *groupreport.Report) bool {
@@ -96,7 +100,7 @@ func (s *Service) groupsAtStop(ctx context.Context, parts []*ledger.Partition, o
 	return out
 }
 
-// SyncGroups has the owners of the selected partitions sync their groups now.
+// SyncGroups makes the instances that mirror the selected partitions copy the consumer groups' offsets now.
 func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyncResult, error) {
 	parts, err := s.find(r.Selection, true, nil)
 	if err != nil {
@@ -121,7 +125,7 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 	}
 	res := &GroupSyncResult{Seq: r.Seq}
 	if res.Seq == 0 {
-		res.Seq, err = s.requestGroups(ctx, parts, r)
+		res.Seq, err = s.requestGroupSync(ctx, parts, r)
 		if err != nil {
 			return nil, &Error{Kind: Unavailable, Cause: fmt.Sprintf("the ledger could not be written: %v", err), Remedy: "run it again"}
 		}
@@ -135,7 +139,7 @@ func (s *Service) SyncGroups(ctx context.Context, r GroupSyncRequest) (*GroupSyn
 	return res, nil
 }
 
-func (s *Service) requestGroups(ctx context.Context, parts []*ledger.Partition, r GroupSyncRequest) (seq int64, err error) {
+func (s *Service) requestGroupSync(ctx context.Context, parts []*ledger.Partition, r GroupSyncRequest) (seq int64, err error) {
 	now := s.o.Now()
 	req := groupreport.Request{
 		Seq:    now.UnixMilli(),
@@ -169,41 +173,41 @@ func pollFor(ctx context.Context, limit time.Duration, done func() bool) {
 }
 
 func (s *Service) syncsGroups(p *ledger.Partition) bool {
-	return s.o.GroupHooks.Off == nil || !s.o.GroupHooks.Off(mirrorOf(p))
+	return s.o.GroupHooks.SyncDisabled == nil || !s.o.GroupHooks.SyncDisabled(mirrorOf(p))
 }
 
-// groupReport sums up the partitions' current reports, for some groups or all. It
-// also reports whether each partition has a current one.
+// groupReport merges the partitions' reports about group offsets into one report. It covers the groups in only, or all groups if only is
+// empty. all is true if each partition has a report that the function current accepts.
 func (s *Service) groupReport(
 	parts []*ledger.Partition,
 	only []string,
 	current func(*ledger.Partition, *groupreport.Report) bool,
-	inStep ...*groupreport.Report,
+	inSync ...*groupreport.Report,
 ) (out *GroupReport, all bool) {
-	out = &GroupReport{Asked: true, Offsets: []GroupOffset{}}
+	out = &GroupReport{SourceResponded: true, Offsets: []UnsyncedOffset{}}
 	all = true
 	known := groupreport.Set{}
 	behind := map[string]bool{}
 	add := func(r *groupreport.Report) {
 		if r.ReadUntil.IsZero() {
 			out.Unknown++
-		} else if out.Heard.IsZero() || r.ReadUntil.Before(out.Heard) {
-			out.Heard = r.ReadUntil
+		} else if out.LastResponse.IsZero() || r.ReadUntil.Before(out.LastResponse) {
+			out.LastResponse = r.ReadUntil
 		}
-		out.Asked = out.Asked && r.AllRead
+		out.SourceResponded = out.SourceResponded && r.AllRead
 		out.Waiting = out.Waiting || r.Waiting
 		out.Unlisted += r.Unlisted
 		out.Warnings = append(out.Warnings, r.Warnings...)
 		known.Merge(r.Names)
 	}
-	for _, r := range inStep {
+	for _, r := range inSync {
 		add(r)
 	}
 	for _, p := range parts {
 		r := groupreport.Read(s.o.View, p.Topic, p.Partition)
 		if r == nil || !current(p, r) {
 			if !s.syncsGroups(p) {
-				out.Off++
+				out.Disabled++
 				continue
 			}
 			r = &groupreport.Report{}
@@ -219,8 +223,8 @@ func (s *Service) groupReport(
 			if o.Stale {
 				o.Source.Offset = -1
 			}
-			out.Offsets = append(out.Offsets, GroupOffset{
-				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Owed: o.Pending, Skips: o.Skips,
+			out.Offsets = append(out.Offsets, UnsyncedOffset{
+				Group: o.Group, Topic: p.Topic, Partition: p.Partition, State: o.State, Error: o.Error, Retrying: o.Pending, Skips: o.Skips,
 				SourceOffset: max(cmp.Or(o.Blocked, &o.Source).Offset, -1), DestinationOffset: max(o.Destination, -1),
 			})
 		}
@@ -237,11 +241,11 @@ func (s *Service) groupReport(
 		}
 		known = named
 	}
-	out.InStep = len(known) - len(behind)
-	out.NotInStep = len(behind)
-	out.Asked = out.Asked && out.Off < len(parts)+len(inStep)
+	out.InSync = len(known) - len(behind)
+	out.NotInSync = len(behind)
+	out.SourceResponded = out.SourceResponded && out.Disabled < len(parts)+len(inSync)
 	slices.Sort(out.Warnings)
 	out.Warnings = slices.Compact(out.Warnings)
-	slices.SortStableFunc(out.Offsets, func(a, b GroupOffset) int { return cmp.Compare(a.Group, b.Group) })
+	slices.SortStableFunc(out.Offsets, func(a, b UnsyncedOffset) int { return cmp.Compare(a.Group, b.Group) })
 	return out, all
 }

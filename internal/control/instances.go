@@ -10,7 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Instance is a registered Lockstep.
+// Instance is the admin API's description of one Lockstep process that is registered in the ledger. It shows whether the process is alive,
+// and which partitions are waiting for its acknowledgement.
 type Instance struct {
 	ID      string    `json:"id"`
 	Version string    `json:"version,omitempty"`
@@ -19,18 +20,19 @@ type Instance struct {
 	Lease   time.Time `json:"lease"`
 	Live    bool      `json:"live"`
 	Self    bool      `json:"self"`
-	// Behind counts the ledger records that the instance has not acknowledged. It is -1 before the first
+	// Behind counts the partitions whose state in the ledger the instance has not acknowledged. It is -1 before the instance's first
 	// acknowledgement.
 	Behind int64 `json:"behind"`
-	// Awaited names up to maxAwaited partitions that wait for the instance, and AwaitedCount counts all of them.
+	// Awaited lists up to maxAwaited partitions that wait for the instance's acknowledgement. AwaitedCount counts all such partitions.
 	Awaited      []string `json:"awaited,omitempty"`
 	AwaitedCount int      `json:"awaited_count"`
 }
 
-// maxAwaited bounds the partitions named for one instance.
+// maxAwaited limits the length of [Instance.Awaited].
 const maxAwaited = 5
 
-// ForgetRequest removes an instance that is gone for good.
+// ForgetRequest is an operator's request to remove an instance that is gone for good from the ledger, so that partitions no longer wait for
+// that instance.
 type ForgetRequest struct {
 	Instance string `json:"instance"`
 }
@@ -68,8 +70,8 @@ func (s *Service) Instances() []Instance {
 	return out
 }
 
-// Forget removes an instance's registration, so that alignments and recoveries no longer wait for it. It refuses an
-// instance that may still serve, because that one would keep showing records that the others have cut.
+// Forget removes an instance's registration from the ledger, so that log alignments and recoveries no longer wait for the instance. Forget
+// refuses if the instance may still be serving clients, because it would keep showing records that the other instances have truncated.
 func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error) {
 	if r.Instance == "" {
 		return nil, Error{Kind: BadRequest, Cause: "no instance is named"}.Advise("%s lists them", problem.Run("instances"))

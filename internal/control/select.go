@@ -18,8 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Selection selects the partitions of one mirror or of all mirrors. It takes topics by name, by an RE2 expression for
-// the whole name, or all of them.
+// Selection specifies the topics to which an operator's request applies, within one mirror or across all mirrors. It selects topics by
+// name, by an RE2 expression that must match the whole name, or all at once.
 type Selection struct {
 	Mirror string   `json:"mirror,omitempty"`
 	Topics []string `json:"topics,omitempty"`
@@ -27,7 +27,7 @@ type Selection struct {
 	All    bool     `json:"all,omitempty"`
 }
 
-// Command returns a verb's command for the selection.
+// Command returns the command line that applies a verb to the selection.
 func (s Selection) Command(verb string) problem.Command {
 	c := problem.Run(verb)
 	if s.Mirror != "" {
@@ -45,8 +45,8 @@ func (s Selection) Command(verb string) problem.Command {
 
 const maxTopics = 10_000
 
-// matcher returns a function that reports whether a topic is selected. An empty selection means all topics, unless
-// change is set, which makes it an error. A drill's stand-ins are selected only by name.
+// matcher returns a function that reports whether a topic is selected. An empty selection selects all topics, but is an error if change is
+// set. A drill's stand-in topics can be selected only by name.
 func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	n := 0
 	for _, given := range []bool{len(s.Topics) > 0, s.Regex != "", s.All} {
@@ -85,28 +85,29 @@ func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	return func(t string) bool { return !ledger.IsDrillTopic(t) }, nil
 }
 
-// selected returns the partitions that a verb is to change. At two sites a failback also takes the topics that were never
-// mirrored into this cluster, which only the other one's ledger names.
-func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition, error) {
+// selectPartitions returns the partitions that the request is to change. At two sites, a failback also includes the topics that were never
+// mirrored into this cluster. Only the other cluster's ledger lists these topics.
+func (s *Service) selectPartitions(ctx context.Context, r Request) ([]*ledger.Partition, error) {
 	if err := s.awaitLedger(ctx); err != nil {
 		return nil, err
 	}
-	unknown := s.unknown(ctx, r)
-	// Only a start takes over topics that the ledger lacks. If it names none, they are known only if there is a second site to ask.
-	asksOtherSite := unknown != nil && len(r.Topics) == 0 && s.o.Left != nil
+	lookup := s.unregisteredLookup(ctx, r)
+	// Only a failback takes over topics that are not in the ledger. If the failback names no topics, such topics can be found only in the
+	// ledger of a second site.
+	asksOtherSite := lookup != nil && len(r.Topics) == 0 && s.o.FailedOverTopics != nil
 	if !asksOtherSite {
-		found, err := s.find(r.Selection, true, unknown)
-		takesOverAndDiscards := unknown != nil && r.DiscardLocal
+		found, err := s.find(r.Selection, true, lookup)
+		takesOverAndDiscards := lookup != nil && r.DiscardLocal
 		if err == nil && takesOverAndDiscards {
-			// The leave to discard must also reach the partitions of the named topics that the ledger lacks.
-			return s.withUnannounced(found, r.Topics, unknown)
+			// --discard-local must also apply to those partitions of the named topics that are not in the ledger.
+			return s.withUnregistered(found, r.Topics, lookup)
 		}
 		return found, err
 	}
 
 	reading, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
-	left, err := s.o.Left(reading)
+	failedOver, err := s.o.FailedOverTopics(reading)
 	if err != nil {
 		return nil, &Error{
 			Kind:   Unavailable,
@@ -114,21 +115,22 @@ func (s *Service) selected(ctx context.Context, r Request) ([]*ledger.Partition,
 			Remedy: "mend the link between the sites, and run it again",
 		}
 	}
-	return s.find(r.Selection, true, unknown, left...)
+	return s.find(r.Selection, true, lookup, failedOver...)
 }
 
-// withUnannounced adds the partitions that the ledger lacks of topics whose copies have not begun. An instance that dies
-// while it takes a topic over leaves only some records, and its successor needs leave to discard for all.
-func (s *Service) withUnannounced(
+// withUnregistered adds to found the partitions that are not in the ledger, for each topic whose copying has not begun. If an instance dies
+// while it takes a topic over, only some of the topic's partitions have ledger entries. The next instance needs the permission to discard
+// records for all partitions.
+func (s *Service) withUnregistered(
 	found []*ledger.Partition,
 	topics []string,
-	unknown func(string) ([]*ledger.Partition, error),
+	lookup func(string) ([]*ledger.Partition, error),
 ) ([]*ledger.Partition, error) {
 	for _, topic := range topics {
 		if c := deletenote.CopyOf(s.o.View, topic); c.Records == 0 || c.Begun {
 			continue
 		}
-		all, err := unknown(topic)
+		all, err := lookup(topic)
 		if err != nil {
 			return nil, err
 		}
@@ -139,19 +141,19 @@ func (s *Service) withUnannounced(
 	return found, nil
 }
 
-// find returns the selected partitions, sorted. If unknown is not nil, find asks it for the partitions of the topics that
-// the ledger lacks, among the named ones and the further ones.
+// find returns the selected partitions, sorted. If lookup is not nil, find calls it to get the partitions of topics that are not in the
+// ledger. It does so for the topics that sel names, and for the selected topics in further.
 func (s *Service) find(
 	sel Selection,
 	change bool,
-	unknown func(topic string) ([]*ledger.Partition, error),
+	lookup func(topic string) ([]*ledger.Partition, error),
 	further ...string,
 ) ([]*ledger.Partition, error) {
 	match, err := sel.matcher(change)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.stale(); err != nil {
+	if err := s.checkLedgerFresh(); err != nil {
 		return nil, err
 	}
 
@@ -166,7 +168,7 @@ func (s *Service) find(
 		out = append(out, p)
 		seen[p.Topic] = true
 	}
-	if sel.Mirror != "" && !s.known(sel.Mirror) {
+	if sel.Mirror != "" && !s.mirrorExists(sel.Mirror) {
 		return nil, Error{
 			Kind:  NotFound,
 			Cause: fmt.Sprintf("there is no mirror %q", sel.Mirror),
@@ -174,15 +176,15 @@ func (s *Service) find(
 	}
 
 	for _, t := range slices.DeleteFunc(further, func(t string) bool { return seen[t] || !match(t) }) {
-		ps, err := unknown(t)
+		ps, err := lookup(t)
 		if err != nil {
 			return nil, err
 		}
 		out = append(out, ps...)
 	}
 	for _, t := range sel.Topics {
-		if !seen[t] && unknown != nil {
-			ps, err := unknown(t)
+		if !seen[t] && lookup != nil {
+			ps, err := lookup(t)
 			if err != nil {
 				return nil, err
 			}
@@ -190,7 +192,7 @@ func (s *Service) find(
 			seen[t] = len(ps) > 0
 		}
 		if !seen[t] {
-			return nil, s.notMirrored(t, sel.Mirror)
+			return nil, s.notMirroredError(t, sel.Mirror)
 		}
 	}
 
@@ -203,9 +205,9 @@ func (s *Service) find(
 	return out, nil
 }
 
-// belongingTo returns the test for a mirror's partitions, or for all if the name is empty. change is set for a verb that changes
-// partitions. The partitions of a topic go from a mirror to its wave one by one. Such a verb takes the whole topic meanwhile, because
-// it would otherwise report success for a part.
+// belongingTo returns a function that reports whether a partition belongs to the mirror. If mirror is "", every partition matches. change
+// is set for a verb that changes partitions. A topic's partitions move from a mirror to its wave one by one. During that move, such a verb
+// applies to the whole topic, because it would otherwise report success for only a part of the topic.
 func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change bool) func(*ledger.Partition) bool {
 	topics := map[string]bool{}
 	for _, p := range all {
@@ -217,45 +219,48 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 		if mirror == "" || mirrorOf(p) == mirror {
 			return true
 		}
-		// topics has those of which some partition belongs to the mirror. Their other partitions count too if they may be on their
-		// way: both names are parts of one mirror, their clients are on the same cluster, and neither is being switched.
+		// topics contains the topics of which at least one partition belongs to the mirror. Another partition of such a topic matches too
+		// if it may be in the middle of a move between waves. That requires that both waves are parts of one mirror, that their clients use
+		// the same cluster, and that neither wave is being switched.
 		return topics[p.Topic] && wavenote.CanReassign(s.o.View, mirrorOf(p), mirror)
 	}
 }
 
-// named fills in the one mirror of an installation at two sites.
-func (s *Service) named(r Request) Request {
-	declared := s.Declared()
-	twoSites := s.o.Left != nil
-	// A start may take over topics that the ledger lacks, and these need a mirror to belong to.
-	startsWithoutMirror := r.Mirror == "" && r.Verb == Start
-	if twoSites && startsWithoutMirror && len(declared) == 1 {
+// withDefaultMirror fills in the mirror of a failback request that names none, if the installation has two sites and only one mirror.
+func (s *Service) withDefaultMirror(r Request) Request {
+	declared := s.DeclaredMirrors()
+	twoSites := s.o.FailedOverTopics != nil
+	// A failback may take over topics that are not in the ledger, and these topics need a mirror to belong to.
+	failbackWithoutMirror := r.Mirror == "" && r.Verb == Failback
+	if twoSites && failbackWithoutMirror && len(declared) == 1 {
 		r.Mirror = declared[0].Name
 	}
 	return r
 }
 
-// taker returns the mirror that a request lets take over a topic which the ledger lacks, or "". At two sites, a topic stays with its wave.
-func (s *Service) taker(r Request, topic string) string {
-	if s.o.Left == nil {
+// adoptingMirror returns the mirror that may take over a topic that is not in the ledger, or "" if the request allows none. At two sites, a
+// topic stays in the wave with which it failed over.
+func (s *Service) adoptingMirror(r Request, topic string) string {
+	if s.o.FailedOverTopics == nil {
 		return r.Mirror
 	}
-	if with := s.o.LeftWith(topic); r.Mirror == "" || with == "" || with == r.Mirror {
+	if with := s.o.FailoverMirror(topic); r.Mirror == "" || with == "" || with == r.Mirror {
 		return cmp.Or(with, r.Mirror)
 	}
 	return ""
 }
 
-func by(mirror string) string {
+func byMirror(mirror string) string {
 	if mirror == "" {
 		return ""
 	}
 	return fmt.Sprintf(" by %q", mirror)
 }
 
-// known reports whether a mirror is declared here, or whether it or one of its waves has partitions.
-func (s *Service) known(name string) bool {
-	if slices.ContainsFunc(s.Declared(), func(m Mirror) bool { return m.Name == name }) {
+// mirrorExists reports whether a mirror is in this instance's configuration, or whether the ledger has partitions of the mirror or of one
+// of its waves.
+func (s *Service) mirrorExists(name string) bool {
+	if slices.ContainsFunc(s.DeclaredMirrors(), func(m Mirror) bool { return m.Name == name }) {
 		return true
 	}
 	return slices.ContainsFunc(s.o.View.All(), func(p *ledger.Partition) bool {
@@ -263,7 +268,7 @@ func (s *Service) known(name string) bool {
 	})
 }
 
-// mirrorOf is the partition's mirror, "" when its record can't be read.
+// mirrorOf returns the name of the partition's mirror, or "" if the partition's ledger entry is missing or unreadable.
 func mirrorOf(p *ledger.Partition) string {
 	if p.Record == nil {
 		return ""
@@ -281,25 +286,25 @@ func stateOf(p *ledger.Partition) ledger.State {
 	return cmp.Or(p.Record.State, "UNKNOWN")
 }
 
-// stateUnreadable stands for the state of a partition whose ledger entry can't
-// be read.
+// stateUnreadable is the state that is reported for a partition whose ledger entry can't be read.
 const stateUnreadable ledger.State = "UNREADABLE"
 
-func name(p *ledger.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }
+func partitionName(p *ledger.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }
 
-// staleWait is how long a verb that changes something waits for a ledger whose link may just have come back.
+// staleWait is how long a request that changes something waits for the instance's copy of the ledger to become up to date. The link to the
+// ledger's cluster may have only just come back.
 const staleWait = 3 * time.Second
 
-// awaitLedger fails unless the view is fresh, or becomes so in a moment.
+// awaitLedger waits briefly for the instance's copy of the ledger to be up to date, and returns an error if the copy stays out of date.
 func (s *Service) awaitLedger(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, staleWait)
 	defer cancel()
 	for !s.o.View.Fresh() && !s.o.View.Gone() && backoff.Sleep(ctx, 20*time.Millisecond) {
 	}
-	return s.stale()
+	return s.checkLedgerFresh()
 }
 
-func (s *Service) stale() error {
+func (s *Service) checkLedgerFresh() error {
 	switch {
 	case s.o.View.Fresh():
 		return nil

@@ -12,25 +12,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ratelimit/ratenote"
 )
 
-// SettingsRequest changes one or both of a mirror's settings. It takes effect on all instances at once, without a
-// restart. Topics limits the support for unclean leader elections to some topics.
+// SettingsRequest is an operator's request to change a mirror's rate limit, its support for unclean leader elections, or both. The change
+// takes effect on all instances at once, without a restart. If Topics is set, the setting for unclean leader elections applies only to
+// these topics.
 type SettingsRequest struct {
 	Mirror string   `json:"mirror"`
 	Topics []string `json:"topics,omitempty"`
-	// UncleanLeaderElection is "true", "false" or "config". With "config", a mirror follows the configuration again,
-	// and a topic follows its mirror.
+	// UncleanLeaderElection is "true", "false" or "config". With "config", a mirror uses the value in the configuration file again, and a
+	// topic uses its mirror's value.
 	UncleanLeaderElection string `json:"unclean_leader_election"`
 	// MaxBytesPerSecond is a size, "0" for no limit, or "config".
 	MaxBytesPerSecond string `json:"max_bytes_per_second,omitempty"`
 	By                string `json:"by,omitempty"`
 }
 
-// Settings holds a mirror's current settings.
+// Settings holds a mirror's current rate limit and its support for unclean leader elections. It is the response to a [SettingsRequest].
 type Settings struct {
-	Mirror                string          `json:"mirror"`
-	UncleanLeaderElection bool            `json:"unclean_leader_election"`
-	Topics                map[string]bool `json:"topics,omitempty"`               // the topics that a verb has set individually
-	MaxBytesPerSecond     int64           `json:"max_bytes_per_second,omitempty"` // 0 means no limit
+	Mirror                string `json:"mirror"`
+	UncleanLeaderElection bool   `json:"unclean_leader_election"`
+	// the topics that have their own setting for unclean leader elections
+	Topics            map[string]bool `json:"topics,omitempty"`
+	MaxBytesPerSecond int64           `json:"max_bytes_per_second,omitempty"` // 0 means no limit
 }
 
 // Set changes a mirror's settings and returns them.
@@ -41,7 +43,7 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 	if err := s.awaitLedger(ctx); err != nil {
 		return nil, err
 	}
-	if !s.known(r.Mirror) {
+	if !s.mirrorExists(r.Mirror) {
 		return nil, Error{
 			Kind:  NotFound,
 			Cause: fmt.Sprintf("there is no mirror %q", r.Mirror),
@@ -70,7 +72,7 @@ func (s *Service) Set(ctx context.Context, r SettingsRequest) (*Settings, error)
 	return out, nil
 }
 
-// limit returns nil unless the request sets a number.
+// limit returns the rate limit that the request sets, or nil if the request contains no number for it.
 func (r SettingsRequest) limit() (*int64, error) {
 	var size config.Bytes
 	switch {
@@ -102,7 +104,7 @@ func (s *Service) setUnclean(ctx context.Context, r SettingsRequest) error {
 			Remedy: "write true, false or config",
 		}
 	}
-	return s.change(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) {
+	return s.updateSettings(ctx, r.Mirror, r.By, func(m *ledger.MirrorSettings) {
 		if len(r.Topics) == 0 {
 			m.UncleanElections = on
 			return
@@ -120,14 +122,15 @@ func (s *Service) setUnclean(ctx context.Context, r SettingsRequest) error {
 	})
 }
 
-// differing maps other live instances to the keys in which their settings for a mirror differ from this instance's.
-func (s *Service) differing(m Mirror) map[string][]string {
+// differingInstances returns the other live instances that configure the mirror differently from this instance, each with the keys that
+// differ.
+func (s *Service) differingInstances(m Mirror) map[string][]string {
 	out := map[string][]string{}
 	all := s.o.View.Instances()
-	here := ""
+	ownSite := ""
 	for _, i := range all {
 		if i.ID == s.o.ID {
-			here, _ = i.Site()
+			ownSite, _ = i.Site()
 		}
 	}
 	for _, i := range all {
@@ -135,8 +138,8 @@ func (s *Service) differing(m Mirror) map[string][]string {
 		if !ok || i.ID == s.o.ID || !s.o.Now().Before(i.Lease) {
 			continue
 		}
-		keys := unequal(m.Fingerprint, theirs)
-		if there, paired := i.Site(); paired && there != here { // each site may reach the brokers at other addresses
+		keys := differingKeys(m.Fingerprint, theirs)
+		if otherSite, paired := i.Site(); paired && otherSite != ownSite { // each site may reach the brokers at other addresses
 			keys = slices.DeleteFunc(keys, func(key string) bool { return key == "source.bootstrap" })
 		}
 		if len(keys) > 0 {
@@ -146,20 +149,19 @@ func (s *Service) differing(m Mirror) map[string][]string {
 	return out
 }
 
-// Differing returns the keys in which other live instances configure the declared mirrors differently, by mirror and
-// instance.
-func (s *Service) Differing() map[string]map[string][]string {
+// ConfigDifferences returns the keys in which other live instances configure the declared mirrors differently, by mirror and instance.
+func (s *Service) ConfigDifferences() map[string]map[string][]string {
 	out := map[string]map[string][]string{}
-	for _, m := range s.Declared() {
-		if d := s.differing(m); len(d) > 0 {
+	for _, m := range s.DeclaredMirrors() {
+		if d := s.differingInstances(m); len(d) > 0 {
 			out[m.Name] = d
 		}
 	}
 	return out
 }
 
-func unequal(a, b map[string]string) []string {
-	if maps.Equal(a, b) { // every measurement compares the settings of all waves
+func differingKeys(a, b map[string]string) []string {
+	if maps.Equal(a, b) { // This shortcut matters, because each update of the status compares the settings of all waves.
 		return nil
 	}
 	set := map[string]bool{}

@@ -28,7 +28,7 @@ func TestSitesMayReachTheSourceAtOtherAddresses(t *testing.T) {
 		require.Equal(t, map[string][]string{
 			"near": {"source.bootstrap"},
 			"odd":  {"acks"},
-		}, s.svc.differing(Mirror{Name: "dc1", Fingerprint: own}))
+		}, s.svc.differingInstances(Mirror{Name: "dc1", Fingerprint: own}))
 	})
 }
 

@@ -15,8 +15,8 @@ func TestTopicsNotMirrored(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("orders", 0, epoch.StateMirroring)
-		s.svc.o.Topics = func() ([]Topic, int) {
-			return []Topic{
+		s.svc.o.UnmirroredTopics = func() ([]UnmirroredTopic, int) {
+			return []UnmirroredTopic{
 				{Mirror: "dc1", Topic: "bad", State: "FAILED", Reason: "create_topic", Text: "the broker's words"},
 				{Mirror: "dc2", Topic: "bad", State: "FAILED", Reason: "two_mirrors", Text: "of dc1"},
 				{Mirror: "dc1", Topic: "__x", State: "EXCLUDED", Text: "excluded: it matches \"__.*\" of topics.exclude"},
@@ -32,7 +32,7 @@ func TestTopicsNotMirrored(t *testing.T) {
 		_, _, err = s.svc.Topics(Selection{Regex: "("})
 		require.Equal(t, BadRequest, kind(t, err))
 
-		_, err = s.do(Request{Verb: Start, Selection: Selection{Mirror: "dc1", Topics: []string{"bad"}}})
+		_, err = s.do(Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{"bad"}}})
 		require.Equal(t, NotFound, kind(t, err))
 		require.ErrorContains(t, err, "the broker's words")
 		_, err = s.svc.Partitions(t.Context(), Selection{Topics: []string{"__x"}})

@@ -1,10 +1,9 @@
 package control
 
-// Warning describes something that would cost data at a failover, although
-// mirroring goes on.
+// Warning is a message to operators about a condition that doesn't interrupt mirroring, but that would cost data at a failover.
 type Warning struct {
-	Mirror string `json:"mirror,omitempty"` // empty when it concerns the whole instance
-	Topic  string `json:"topic,omitempty"`  // empty when it concerns the whole mirror
+	Mirror string `json:"mirror,omitempty"` // empty if the warning is about the whole instance
+	Topic  string `json:"topic,omitempty"`  // empty if the warning is about the whole mirror
 	Kind   string `json:"kind"`
 	Text   string `json:"text"`
 }

@@ -29,8 +29,8 @@ const (
 	Aborted
 )
 
-// GroupOffset is a consumer group's offset for one partition that is committed as part of a transaction. The zero-loss journal keeps it, so
-// that a failover can give the group this offset on the destination.
+// UnsyncedOffset is a consumer group's offset for one partition that is committed as part of a transaction. The zero-loss journal keeps it,
+// so that a failover can give the group this offset on the destination.
 type GroupOffset struct {
 	Group     string `json:"g"`
 	Topic     string `json:"t"`

@@ -13,43 +13,43 @@ import (
 )
 
 // newControl returns the service that the admin API calls.
-func newControl(c *config.Config, h *half) *control.Service {
-	m := h.mirrors.manager // a reload replaces it
+func newControl(c *config.Config, h *clusterPart) *control.Service {
+	m := h.mirrors.manager // m is a function, because a reload replaces the manager.
 	o := control.Options{
 		View:              h.view,
 		Writer:            h.writer,
 		ID:                h.id,
 		RunsMirrors:       true,
 		UncleanElections:  h.uncleanElections,
-		MaxBytesPerSecond: h.switches.maxBytesPerSecond,
-		Ends:              h.ends,
+		MaxBytesPerSecond: h.settings.maxBytesPerSecond,
+		HighWatermarks:    h.highWatermarks,
 		PartitionCount:    h.partitionCount,
-		Topics:            h.topics,
-		ACLs:              h.acls,
-		Groups:            h.groups,
+		UnmirroredTopics:  h.unmirroredTopics,
+		ACLs:              h.aclDiff,
+		Groups:            h.groupOffsets,
 		Warnings:          h.warnings,
-		SourceAway:        func(name string) (time.Time, string) { return m().SourceAway(name) },
+		SourceUnreachable: func(name string) (time.Time, string) { return m().SourceAway(name) },
 		Unselected:        func(r *ledger.PartitionState) bool { return m().Unselected(r) },
 		SourceEnd:         func(r *ledger.PartitionState) (end int64, current, here bool) { return m().SourceEnd(r) },
-		Shared: func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
+		SharedOffsets: func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
 			return m().Shared(ctx, recs)
 		},
-		GroupHooks: control.GroupHooks{Off: func(name string) bool { return m().LeavesGroups(name) }},
+		GroupHooks: control.GroupHooks{SyncDisabled: func(name string) bool { return m().LeavesGroups(name) }},
 	}
-	o.Mirrors = declared(c)
+	o.Mirrors = declaredMirrors(c)
 	if c.TwoWay() {
-		o.Left = h.left
-		o.LeftAt = h.leftAt
-		o.LeftWith = h.leftWith
+		o.FailedOverTopics = h.failedOverTopics
+		o.FailoverOffset = h.failoverOffset
+		o.FailoverMirror = h.failoverMirror
 	}
 	return control.New(o)
 }
 
-func declared(c *config.Config) (out []control.Mirror) {
+func declaredMirrors(c *config.Config) (out []control.Mirror) {
 	for _, m := range c.MirrorsAndWaves() {
 		out = append(out, control.Mirror{
 			Name:        m.Name,
-			Whole:       m.MirrorName(),
+			Parent:      m.MirrorName(),
 			Source:      strings.Join(m.Source.Bootstrap, ","),
 			Fingerprint: m.Fingerprint(),
 		})
@@ -57,29 +57,30 @@ func declared(c *config.Config) (out []control.Mirror) {
 	return out
 }
 
-// topics returns the topics that this instance knows not to be mirrored.
-func (h *half) topics() (rows []control.Topic, left int) {
-	all, left := h.mirrors.manager().Topics()
+// unmirroredTopics returns the topics that this instance has found not to be mirrored, and the number of further such topics that the list
+// omits.
+func (h *clusterPart) unmirroredTopics() (rows []control.UnmirroredTopic, omitted int) {
+	all, omitted := h.mirrors.manager().Topics()
 	for _, t := range all {
-		rows = append(rows, control.Topic(t))
+		rows = append(rows, control.UnmirroredTopic(t))
 	}
-	return rows, left
+	return rows, omitted
 }
 
-// acls returns the changes that a sync of a mirror's ACLs would make now.
-func (h *half) acls(ctx context.Context, name string) (*control.ACLs, error) {
+// aclDiff returns the changes that a sync of a mirror's ACLs would make now.
+func (h *clusterPart) aclDiff(ctx context.Context, name string) (*control.ACLDiff, error) {
 	d, err := h.mirrors.manager().ACLDiff(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	return &control.ACLs{
-		Mirror: d.Mirror, Enabled: d.Enabled, DryRun: d.DryRun, Add: texts(d.Create), Remove: texts(d.Remove), HeldBack: texts(d.Held),
-		SourceError: d.SourceError, InStep: d.InStep, NotUnderstood: d.NotUnderstood, NotCopied: texts(d.Unnamed), Problems: d.Problems,
-		Gains: texts(d.Gains),
+	return &control.ACLDiff{
+		Mirror: d.Mirror, Enabled: d.Enabled, DryRun: d.DryRun, Add: aclStrings(d.Create), Remove: aclStrings(d.Remove), HeldBack: aclStrings(d.Held),
+		SourceError: d.SourceError, InSync: d.InStep, NotUnderstood: d.NotUnderstood, NotCopied: aclStrings(d.Unnamed), Problems: d.Problems,
+		Gains: aclStrings(d.Gains),
 	}, nil
 }
 
-func texts(rules []ledger.ACL) []string {
+func aclStrings(rules []ledger.ACL) []string {
 	out := make([]string, len(rules))
 	for i := range rules {
 		out[i] = rules[i].String()
@@ -87,8 +88,8 @@ func texts(rules []ledger.ACL) []string {
 	return out
 }
 
-// ends returns the high watermarks of destination topics. It omits partitions that don't answer in time.
-func (h *half) ends(ctx context.Context, topics []string) map[string]map[int32]int64 {
+// highWatermarks returns the high watermarks of destination topics. It omits partitions whose leader doesn't respond in time.
+func (h *clusterPart) highWatermarks(ctx context.Context, topics []string) map[string]map[int32]int64 {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	listed, err := ask.Offsets(ctx, h.client, logread.HighWatermark, topics...)
@@ -105,9 +106,8 @@ func (h *half) ends(ctx context.Context, topics []string) map[string]map[int32]i
 	return out
 }
 
-// partitionCount is how many partitions a destination topic has, 0 when there
-// is no such topic.
-func (h *half) partitionCount(ctx context.Context, topic string) (int32, error) {
+// partitionCount returns the number of partitions of a destination topic, or 0 if the topic doesn't exist.
+func (h *clusterPart) partitionCount(ctx context.Context, topic string) (int32, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	t, err := ask.Topic(ctx, h.client, topic)
@@ -117,26 +117,26 @@ func (h *half) partitionCount(ctx context.Context, topic string) (int32, error) 
 	return int32(len(t.Partitions)), err
 }
 
-// warnings returns the warnings for status and describe.
-func (h *half) warnings() []control.Warning {
+// warnings returns the warnings that `lockstep status` and `lockstep describe` show.
+func (h *clusterPart) warnings() []control.Warning {
 	out := []control.Warning{}
 	for _, w := range h.mirrors.manager().Warnings() {
 		out = append(out, control.Warning(w))
 	}
-	// process.replaced is set once a destination has turned into another cluster, or has got a new ledger. h serves one
-	// destination, and warns only about its own.
-	if e := h.process.replaced; e != nil && e.of == h.name {
-		// For a while, the operator is told that another cluster is at the destination's address. That would be untrue if only
-		// the ledger is new.
-		if !e.onlyLedger && time.Since(e.at) <= replacedWarning {
+	// process.replaced is set once a destination has been replaced by another cluster, or has got a new ledger. h serves one destination
+	// cluster, and warns only about that cluster.
+	if e := h.process.replaced; e != nil && e.clusterName == h.name {
+		// For a while, the operator is warned that another cluster is at the destination's address. The warning would be untrue if only the
+		// ledger is new.
+		if !e.onlyLedger && time.Since(e.at) <= replacedWarningLife {
 			out = append(out, control.Warning{Kind: "destination_replaced", Text: e.Error()})
 		}
 	}
 	return out
 }
 
-// groups are what this instance knows of group offsets.
-func (h *half) groups(keep func(mirror, group, topic string) bool) []control.Group {
+// groupOffsets returns the consumer groups' offsets that this instance knows, filtered by keep.
+func (h *clusterPart) groupOffsets(keep func(mirror, group, topic string) bool) []control.Group {
 	rows := h.mirrors.manager().Groups(keep)
 	out := make([]control.Group, len(rows))
 	for i, r := range rows {

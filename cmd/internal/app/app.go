@@ -32,59 +32,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// Options holds the arguments of Run that are not in the configuration.
+// Options holds the arguments of [Run] that don't come from the configuration file, such as where to write the log.
 type Options struct {
 	LogTo io.Writer
-	Ready chan<- struct{} // closed when clients can be served; may be nil
-	// Reload names a configuration file to follow. If it is nil, the configuration never changes.
+	Ready chan<- struct{} // Ready is closed when clients can be served. It may be nil.
+	// Reload specifies the configuration file to watch for changes. If Reload is nil, the configuration never changes.
 	Reload *Reload
-	// Sockets says how listening sockets outlive the process.
+	// Sockets configures how the listening sockets stay open across a restart of the process.
 	Sockets sockets.Options
-	// StayAfterHandover makes Run wait for its context's end after a new process
-	// has taken over.
+	// StayAfterHandover makes Run wait until its context ends, even after a new process has taken over.
 	StayAfterHandover bool
-	// SetGCPercent lets a large mirror save memory. It is nil unless the collector is Run's to tune.
+	// SetGCPercent sets the garbage collector's target, with which a large mirror saves memory. If it is nil, Run doesn't tune the
+	// collector.
 	SetGCPercent func(percent int)
 }
 
-// app holds the components that last as long as the clusters behind them stay the same.
+// app holds the running components of a Lockstep instance: the proxy, the admin server, and each destination cluster's ledger and mirrors.
+// [Run] builds a new app when a destination cluster or its ledger is replaced.
 type app struct {
-	id       string // of this instance
-	log      *slog.Logger
-	switches *switches
-	process  *process
-	reg      *prometheus.Registry
-	halves   []*half // the last one's cluster is the proxy's destination
-	fronts   *front.Service
-	attempts *attempt.Service
-	proxy    *proxy.Proxy
-	switched []*proxy.Front
-	admin    *admin.Server // nil: no address
-	tls      []tlsconf.Reloader
-	own      tlsconf.OwnNames // filled only if a listener has a client_identity
-	users    *users.Files     // nil unless logins are swapped
-	prover   *usercheck.Checker
-	closes   []func()
-	needs    needs.Table
-	adopted  waves.Adoptions
-	ending   atomic.Bool
-	refused  atomic.Pointer[error] // why the newest reload changed nothing
+	id           string // this instance's id
+	log          *slog.Logger
+	settings     *runtimeSettings
+	process      *process
+	reg          *prometheus.Registry
+	parts        []*clusterPart // The cluster of the last part is the proxy's destination.
+	fronts       *front.Service
+	attempts     *attempt.Service
+	proxy        *proxy.Proxy
+	proxyFronts  []*proxy.Front
+	admin        *admin.Server // nil if admin.address is not configured
+	tls          []tlsconf.Reloader
+	ownNames     tlsconf.OwnNames // The names of Lockstep's own logins. They are collected only if a listener has a client_identity.
+	users        *users.Files     // nil unless logins are swapped
+	loginChecker *usercheck.Checker
+	closers      []func()
+	needs        needs.Table
+	adopted      waves.Adoptions
+	ending       atomic.Bool
+	reloadErr    atomic.Pointer[error] // why the latest configuration reload was rejected, or nil
 }
 
-func (a *app) destination() *half { return a.halves[len(a.halves)-1] }
+func (a *app) destination() *clusterPart { return a.parts[len(a.parts)-1] }
 
 func (a *app) ready() error {
 	if a.ending.Load() {
-		return admin.ErrEnding
+		return admin.ErrShuttingDown
 	}
 	if err := a.proxy.Ready(); err != nil {
 		return err
 	}
-	if len(a.halves) == 2 {
+	if len(a.parts) == 2 {
 		return a.fronts.Ready()
 	}
-	if slices.ContainsFunc(a.switched, (*proxy.Front).ServesSource) {
-		return nil // the clients of the source must not lose their address because the destination is down
+	if slices.ContainsFunc(a.proxyFronts, (*proxy.Front).ServesSource) {
+		return nil // Clients that use the source through a front must still reach this instance while the destination is down.
 	}
 	if !a.destination().view.Fresh() {
 		return fmt.Errorf("the ledger has not been read to its end within the last %s", timing.Lease)
@@ -92,23 +93,23 @@ func (a *app) ready() error {
 	return nil
 }
 
-func (a *app) tellReady(ctx context.Context, tell func()) {
+func (a *app) signalWhenReady(ctx context.Context, signal func()) {
 	for a.ready() != nil {
 		if !backoff.Sleep(ctx, 20*time.Millisecond) {
 			return
 		}
 	}
-	tell()
+	signal()
 }
 
 func (a *app) close() {
-	for i := len(a.closes) - 1; i >= 0; i-- {
-		a.closes[i]()
+	for i := len(a.closers) - 1; i >= 0; i-- {
+		a.closers[i]()
 	}
 }
 
 func build(c *config.Config, p *process) (_ *app, err error) {
-	a := &app{id: p.id, log: p.log, switches: p.switches, process: p, reg: prometheus.NewRegistry()}
+	a := &app{id: p.id, log: p.log, settings: p.settings, process: p, reg: prometheus.NewRegistry()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	defer func() {
 		if err != nil {
@@ -120,11 +121,11 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 		return nil, err
 	}
 	for i, cluster := range c.LedgerClusters() {
-		h := &half{app: a, name: c.ClusterNames()[cluster], index: i, log: a.log, reg: prometheus.NewRegistry()}
+		h := &clusterPart{app: a, name: c.ClusterNames()[cluster], index: i, log: a.log, reg: prometheus.NewRegistry()}
 		if c.HasClusterNames() {
-			h.log = halfLog(a.log, c.ClusterNames()[1-cluster], h.name)
+			h.log = directionLogger(a.log, c.ClusterNames()[1-cluster], h.name)
 		}
-		a.halves = append(a.halves, h)
+		a.parts = append(a.parts, h)
 		if err == nil {
 			err = h.connect(h.config(c))
 		}
@@ -136,11 +137,11 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	if err != nil {
 		return nil, err
 	}
-	err = a.newProver(c)
+	err = a.newLoginChecker(c)
 	if err != nil {
 		return nil, err
 	}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		if err := h.assemble(h.config(c)); err != nil {
 			return nil, err
 		}
@@ -165,14 +166,14 @@ func build(c *config.Config, p *process) (_ *app, err error) {
 	return a, nil
 }
 
-// discard releases what build has made, if run does not follow.
+// discard releases the resources that build has acquired. It is for an app that will never be run.
 func (a *app) discard() {
 	if a.proxy != nil {
 		a.proxy.Close()
 	}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		if h.mirrors != nil {
-			h.mirrors.now.close()
+			h.mirrors.current.close()
 		}
 	}
 	a.close()
@@ -200,9 +201,9 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 	return p
 }
 
-// warnNameless warns if unclean elections are supported without an instance.id. A killed process then restarts under a
-// new id, and owners keep waiting for the old one.
-func warnNameless(log *slog.Logger, c *config.Config, unclean func(mirror string) bool) {
+// warnMissingID logs a warning if a mirror supports unclean leader elections and instance.id is not set. A killed process then restarts
+// under a new id, and the other instances keep waiting for an acknowledgement from the old id.
+func warnMissingID(log *slog.Logger, c *config.Config, unclean func(mirror string) bool) {
 	if c.Instance.ID != "" {
 		return
 	}
@@ -215,7 +216,7 @@ func warnNameless(log *slog.Logger, c *config.Config, unclean func(mirror string
 	}
 }
 
-// instanceID is the configured id, or a name that no other process has.
+// instanceID returns the configured instance id, or else a random id that no other process has.
 func instanceID(c *config.Config) string {
 	if c.Instance.ID != "" {
 		return c.Instance.ID
@@ -230,7 +231,7 @@ func instanceID(c *config.Config) string {
 func newLogger(c config.Log, level slog.Leveler, to io.Writer) *slog.Logger {
 	o := &slog.HandlerOptions{Level: level, ReplaceAttr: plainCauses}
 	if c.Format == "json" {
-		return slog.New(quiet(slog.NewJSONHandler(to, o)))
+		return slog.New(throttleWarnings(slog.NewJSONHandler(to, o)))
 	}
-	return slog.New(quiet(slog.NewTextHandler(to, o)))
+	return slog.New(throttleWarnings(slog.NewTextHandler(to, o)))
 }

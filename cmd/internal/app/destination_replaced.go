@@ -17,33 +17,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// An app's ledger, topic ids, producer ids and group membership all belong to one destination cluster. When another
-// cluster answers at the same address, the app ends and Run builds a new one on the same listening sockets.
+// An app's ledger, topic ids, producer ids and group membership all belong to one destination cluster. When a different cluster responds at
+// the same address, the app ends, and Run builds a new app on the same listening sockets.
 
 const (
-	destinationEvery   = time.Second
-	destinationTimeout = 5 * time.Second
-	// replacedLooks is how many answers in a row must indicate another cluster. One is not enough, because a broker
-	// that has just started may know no topics.
-	replacedLooks = 3
-	// replacedWarning is how long status and describe tell of a replacement.
-	replacedWarning = 24 * time.Hour
+	destinationCheckInterval = time.Second
+	destinationTimeout       = 5 * time.Second
+	// replacedThreshold is how many Metadata responses in a row must indicate a different cluster. One response is not enough, because a
+	// broker that has just started may know no topics.
+	replacedThreshold = 3
+	// replacedWarningLife is how long `lockstep status` and `lockstep describe` warn that the destination was replaced.
+	replacedWarningLife = 24 * time.Hour
 )
 
-// identity tells clusters apart. The cluster id alone does not, because container
-// images and scripts format every new cluster with the same one.
-type identity struct {
+// clusterIdentity is a Kafka cluster's id together with the topic id of its ledger. It is used to detect that a different cluster has
+// replaced the destination. The cluster id alone is not enough, because container images and scripts format every new cluster with the same
+// id.
+type clusterIdentity struct {
 	cluster   string
 	hasLedger bool
-	ledger    [16]byte // topic id; zero on brokers without topic ids
+	ledger    [16]byte // the ledger's topic id; zero on brokers without topic ids
 }
 
-// replacedError ends an app because its destination has become another cluster.
+// replacedError is the error that reports that the destination was replaced by a different cluster, or has got a new ledger. [Run] reacts
+// by rebuilding the instance's components.
 type replacedError struct {
-	of       string // the half's name
-	was, now identity
-	at       time.Time
-	// onlyLedger says that the cluster is the same, and has a new ledger. entries are those of the old one.
+	clusterName string // the destination's name in the configuration
+	was, now    clusterIdentity
+	at          time.Time
+	// onlyLedger is true if the cluster is still the same, and only its ledger is new. entries holds the entries of the old ledger.
 	onlyLedger bool
 	entries    []ledger.Entry
 }
@@ -62,34 +64,34 @@ func (e *replacedError) Error() string {
 		e.at.UTC().Format(time.RFC3339), how)
 }
 
-// watchDestination returns a *replacedError when the destination has become
-// another cluster, and nil when ctx ends.
-func (h *half) watchDestination(ctx context.Context) error {
-	if h.goneUnread(ctx) {
+// watchDestination polls the destination's metadata. It returns a *replacedError when the cluster or its ledger has been replaced, and nil
+// when ctx ends.
+func (h *clusterPart) watchDestination(ctx context.Context) error {
+	if h.ledgerGoneBeforeRead(ctx) {
 		h.log.Error("starting over, because the ledger's topic went before it was read to its end")
-		return &replacedError{of: h.name, at: time.Now(), onlyLedger: true}
+		return &replacedError{clusterName: h.name, at: time.Now(), onlyLedger: true}
 	}
-	var known identity
-	topics := mirrorTopics{}
-	for looks := 0; ctx.Err() == nil; backoff.Sleep(ctx, destinationEvery) {
+	var known clusterIdentity
+	topics := mirrorTopicIDs{}
+	for mismatches := 0; ctx.Err() == nil; backoff.Sleep(ctx, destinationCheckInterval) {
 		now, err := h.identify(ctx)
 		switch {
-		case err != nil: // the ledger's reader reports a destination that is away
-		case known == identity{}:
-			// The cluster may have been replaced since the view has read it.
-			known = identity{cluster: now.cluster, hasLedger: true, ledger: h.view.TopicID()}
-			topics.follow(h.view)
+		case err != nil: // The ledger's reader already reports an unreachable destination.
+		case known == clusterIdentity{}:
+			// The ledger's topic id is taken from the view, because the cluster may have been replaced since the view read the ledger.
+			known = clusterIdentity{cluster: now.cluster, hasLedger: true, ledger: h.view.TopicID()}
+			topics.update(h.view)
 		case now == known:
-			looks = 0
-			topics.follow(h.view)
+			mismatches = 0
+			topics.update(h.view)
 		case now.cluster == known.cluster && now.hasLedger && h.view.Moved():
 			h.log.Info("starting over, because the ledger has moved", "to", ledger.Topic)
-			return &replacedError{of: h.name, was: known, now: now, at: time.Now(), onlyLedger: true}
+			return &replacedError{clusterName: h.name, was: known, now: now, at: time.Now(), onlyLedger: true}
 		case now.cluster == known.cluster && h.mirrorTopicRemains(ctx, now, topics.ids):
-			looks = 0
+			mismatches = 0
 			if now.hasLedger && h.view.Gone() {
 				h.log.Error("starting over, because the ledger's topic was deleted and created again")
-				e := &replacedError{of: h.name, was: known, now: now, at: time.Now(), onlyLedger: true}
+				e := &replacedError{clusterName: h.name, was: known, now: now, at: time.Now(), onlyLedger: true}
 				e.entries, err = h.view.Entries()
 				if err != nil {
 					h.log.Error("the old ledger's entries can't be kept for an export", "err", err)
@@ -97,9 +99,9 @@ func (h *half) watchDestination(ctx context.Context) error {
 				return e
 			}
 		default:
-			looks++
-			if looks == replacedLooks {
-				e := &replacedError{of: h.name, was: known, now: now, at: time.Now()}
+			mismatches++
+			if mismatches == replacedThreshold {
+				e := &replacedError{clusterName: h.name, was: known, now: now, at: time.Now()}
 				h.log.Error("starting over with a new destination", "why", e)
 				return e
 			}
@@ -108,46 +110,48 @@ func (h *half) watchDestination(ctx context.Context) error {
 	return nil
 }
 
-// goneUnread waits for the first full read of the ledger, and reports whether its topic went instead. Such a view would
-// never get ready. It has served nothing, and the part that it holds is no copy of the ledger.
-func (h *half) goneUnread(ctx context.Context) bool {
-	for looks := 0; looks < replacedLooks; {
-		brief, cancel := context.WithTimeout(ctx, destinationEvery)
+// ledgerGoneBeforeRead waits for the first full read of the ledger, and reports whether the ledger's topic was deleted before that read
+// finished. The instance's copy of the ledger would then never become ready. No client has been served from that copy, and it is too
+// incomplete to be worth keeping.
+func (h *clusterPart) ledgerGoneBeforeRead(ctx context.Context) bool {
+	for checks := 0; checks < replacedThreshold; {
+		brief, cancel := context.WithTimeout(ctx, destinationCheckInterval)
 		ready := h.waitView(brief)
 		cancel()
 		if ready || ctx.Err() != nil {
 			return false
 		}
-		looks++
+		checks++
 		if !h.view.Gone() {
-			looks = 0
+			checks = 0
 		}
 	}
 	return true
 }
 
-func (h *half) identify(ctx context.Context) (identity, error) {
+func (h *clusterPart) identify(ctx context.Context) (clusterIdentity, error) {
 	name, err := h.ledgerName(ctx)
 	if err != nil {
-		return identity{}, err
+		return clusterIdentity{}, err
 	}
 	md, err := h.metadata(ctx, name)
 	if err != nil {
-		return identity{}, err
+		return clusterIdentity{}, err
 	}
-	id := identity{cluster: md.Cluster}
+	id := clusterIdentity{cluster: md.Cluster}
 	switch t := md.Topic(name); {
 	case t.Err == nil:
 		id.hasLedger = true
 		id.ledger = t.ID
 	case errors.Is(t.Err, kconn.ErrBadResponse):
-		return identity{}, t.Err
+		return clusterIdentity{}, t.Err
 	}
 	return id, nil
 }
 
-// ledgerName returns the name of the destination's ledger, which the view may not know yet or any more.
-func (h *half) ledgerName(ctx context.Context) (string, error) {
+// ledgerName returns the name of the destination's ledger topic. It looks the name up on the cluster if the instance's copy of the ledger
+// is stale, or if the topic was deleted.
+func (h *clusterPart) ledgerName(ctx context.Context) (string, error) {
 	if h.view.Fresh() && !h.view.Gone() {
 		return h.view.Name(), nil
 	}
@@ -157,10 +161,10 @@ func (h *half) ledgerName(ctx context.Context) (string, error) {
 	return cmp.Or(name, h.view.Name()), err
 }
 
-// mirrorTopicRemains reports whether the cluster may still have one of the known
-// mirror topics. Then only the ledger was lost, and Lockstep must not forget what
-// it knows: it would show that topic's physical offsets to clients.
-func (h *half) mirrorTopicRemains(ctx context.Context, now identity, ids map[string]ledger.ID) bool {
+// mirrorTopicRemains reports whether the cluster may still have one of the known mirrored topics. In that case only the ledger was lost,
+// and Lockstep must keep its copy of the ledger in memory. Without that copy, clients would see the broker's own offsets for the topic
+// instead of the source's.
+func (h *clusterPart) mirrorTopicRemains(ctx context.Context, now clusterIdentity, ids map[string]ledger.ID) bool {
 	md, err := h.metadata(ctx, append(slices.Collect(maps.Keys(h.view.Topics())), h.view.Name())...)
 	return err != nil || slices.ContainsFunc(md.Topics.Sorted(), func(t kadm.TopicDetail) bool {
 		switch {
@@ -170,26 +174,27 @@ func (h *half) mirrorTopicRemains(ctx context.Context, now identity, ids map[str
 			return false
 		}
 		was, ok := ids[t.Topic]
-		if !ok { // it came after the last look, by the old ledger or by a new one
-			return !now.hasLedger || h.lostRecord(t.Topic) || !h.view.Fresh()
+		if !ok { // The topic was registered after the last check, either in the old ledger or in a new one.
+			return !now.hasLedger || h.hasLostPartitionState(t.Topic) || !h.view.Fresh()
 		}
 		return was.IsZero() || was == ledger.ID(t.ID)
 	})
 }
 
-// lostRecord reports whether a topic has a partition that the ledger no longer describes.
-func (h *half) lostRecord(topic string) (lost bool) {
+// hasLostPartitionState reports whether a topic has a partition whose state can no longer be read from the ledger.
+func (h *clusterPart) hasLostPartitionState(topic string) (lost bool) {
 	h.view.EachOf(topic, func(p *ledger.Partition) { lost = lost || p.Err != nil })
 	return lost
 }
 
-// mirrorTopics remembers the mirror topics' ids in the known cluster.
-type mirrorTopics struct {
+// mirrorTopicIDs remembers the topic ids that the mirrored topics have on the destination. The ids show whether a topic still exists, or
+// whether a different cluster has a topic of the same name.
+type mirrorTopicIDs struct {
 	version uint64
 	ids     map[string]ledger.ID
 }
 
-func (m *mirrorTopics) follow(v *ledger.View) {
+func (m *mirrorTopicIDs) update(v *ledger.View) {
 	if version := v.TopicsVersion(); version != m.version {
 		m.version = version
 		m.ids = map[string]ledger.ID{}
@@ -201,8 +206,8 @@ func (m *mirrorTopics) follow(v *ledger.View) {
 	}
 }
 
-// metadata asks the destination about some topics.
-func (h *half) metadata(ctx context.Context, topics ...string) (*ask.Snapshot, error) {
+// metadata requests the metadata of the given topics from the destination.
+func (h *clusterPart) metadata(ctx context.Context, topics ...string) (*ask.Snapshot, error) {
 	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
 	defer cancel()
 	md, err := ask.Topics(ctx, h.client, topics...)

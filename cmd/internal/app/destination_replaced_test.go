@@ -51,7 +51,7 @@ func TestReplacedDestination(t *testing.T) {
 		require.Never(t, func() bool {
 			_, body := get(t, r.admin+"/readyz")
 			return strings.Contains(body, "shutting down") || dst.TopicInfo(ledger.Topic) != nil
-		}, (replacedLooks+2)*destinationEvery, 50*time.Millisecond)
+		}, (replacedThreshold+2)*destinationCheckInterval, 50*time.Millisecond)
 		require.NoError(t, r.stop())
 	})
 }

@@ -18,9 +18,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// Look returns the options of a client that sees a cluster's mirror topics as clients do. At two sites no listener shows the
-// cluster without clients, so a verb brings a proxy of its own, which has no port. Call end when the clients are closed.
-func Look(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error) {
+// EmbedProxy starts a proxy without a port inside this process, and returns the options for a Kafka client that connects through it. Such a
+// client sees the cluster's mirrored topics as applications do. Commands need this at two sites, where no listener leads to the cluster
+// that is not in use. Call end after closing the Kafka clients.
+func EmbedProxy(ctx context.Context, d config.Destination, timeout time.Duration) (opts []kgo.Opt, end func(), err error) {
 	on := network.Of(ctx)
 	log := slog.New(slog.DiscardHandler)
 	direct, sec, err := brokerlogin.Destination(on, d)
@@ -36,18 +37,18 @@ func Look(ctx context.Context, d config.Destination, patience time.Duration) (op
 	ctx, fail := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { fail(view.Run(life)) })
-	wg.Go(func() { _ = p.Run(life) }) // it fails only when it can't start
+	wg.Go(func() { _ = p.Run(life) }) // Run fails only if the proxy can't start.
 	end = func() {
 		p.Hurry()
 		cancel()
 		wg.Wait()
 	}
-	ctx, stop := transit.WithTimeout(ctx, patience)
+	ctx, stop := transit.WithTimeout(ctx, timeout)
 	defer stop()
 	err = view.WaitReady(ctx)
 	if err == nil {
 		d.TLS = config.TLS{}
-		opts, _, err = brokerlogin.Destination(inward{on, p.Dialer(sec.TLSFor())}, d)
+		opts, _, err = brokerlogin.Destination(proxyNet{on, p.Dialer(sec.TLSFor())}, d)
 	}
 	if err != nil {
 		end()

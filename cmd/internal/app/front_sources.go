@@ -15,8 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// frontSource is the way from a front to its mirror's source. It is a [tlsconf.Reloader] for whichever files that way
-// uses at present, because the set of watchers is fixed at the start.
+// frontSource holds the settings and TLS files with which a front connects to its mirror's source cluster. A configuration reload can
+// change these files, but the list of file watchers is fixed at startup. So frontSource is itself a [tlsconf.Reloader], which reloads
+// whichever files are currently in use.
 type frontSource struct {
 	net    network.Net
 	mirror string
@@ -51,7 +52,7 @@ func (a *app) frontSources(c *config.Config) (map[string]proxy.Source, error) {
 			continue
 		}
 		f := &frontSource{net: a.process.net, mirror: m.Name}
-		if err := f.take(c, m, func(s proxy.Source) error { sources[m.Name] = s; return nil }); err != nil {
+		if err := f.load(c, m, func(s proxy.Source) error { sources[m.Name] = s; return nil }); err != nil {
 			return nil, fmt.Errorf("front of mirror %s: %w", m.Name, err)
 		}
 		a.tls = append(a.tls, f)
@@ -59,7 +60,7 @@ func (a *app) frontSources(c *config.Config) (map[string]proxy.Source, error) {
 	return sources, nil
 }
 
-// reloadFronts gives each front its mirror's source, if a reload has changed that.
+// reloadFronts updates the connection settings of each front whose source has changed in the reloaded configuration c.
 func (a *app) reloadFronts(c *config.Config) error {
 	var errs error
 	for _, r := range a.tls {
@@ -71,16 +72,16 @@ func (a *app) reloadFronts(c *config.Config) error {
 		if m == nil || reflect.DeepEqual(m.Source, f.config) {
 			continue
 		}
-		if err := f.take(c, m, a.proxy.Front(f.mirror).SetSource); err != nil {
+		if err := f.load(c, m, a.proxy.Front(f.mirror).SetSource); err != nil {
 			errs = errors.Join(errs, fmt.Errorf("front of mirror %s: %w", m.Name, err))
 		}
 	}
 	return errs
 }
 
-// take reads the files of a mirror's source and hands the result to use. Clients' connections never carry Lockstep's
-// own certificate or login (W14).
-func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.Source) error) error {
+// load reads the TLS and login files for a mirror's source, and passes the resulting connection settings to use. Clients' connections never
+// carry Lockstep's own certificate or login (W14).
+func (f *frontSource) load(c *config.Config, m *config.Mirror, use func(proxy.Source) error) error {
 	opts, own, err := brokerlogin.Source(f.net, m.Source)
 	if err != nil {
 		return err
@@ -93,12 +94,12 @@ func (f *frontSource) take(c *config.Config, m *config.Mirror, use func(proxy.So
 			if l.FrontMirror != m.Name {
 				continue
 			}
-			theirs, err := m.Source.TLS.ForClients("source, for clients of "+l.Address, l.BrokerCertificate, own.TLS)
+			forClients, err := m.Source.TLS.ForClients("source, for clients of "+l.Address, l.BrokerCertificate, own.TLS)
 			if err != nil {
 				return err
 			}
-			files = append(files, theirs)
-			s.ListenerTLS[l.Address] = theirs.Config
+			files = append(files, forClients)
+			s.ListenerTLS[l.Address] = forClients.Config
 		}
 	}
 	if err := use(s); err != nil {

@@ -8,28 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Go lets the heap grow to twice what is in use. In a large mirror nearly all of that is the state of quiet partitions,
-// which makes little garbage, so half as much room is enough. That doubles the collector's work when all partitions
-// change at once. Clients may be waiting then, so the full room returns while commands are being obeyed.
+// By default, Go lets the heap grow by 100% of the memory in use. In a large mirror, nearly all of that memory is the state of idle
+// partitions, which makes little garbage, so 50% is enough. But the lower target doubles the collector's work when all partitions change at
+// once, and clients may be waiting then. So the default applies again while operators' commands are carried out.
 const (
-	roomyGCPercent, tightGCPercent = 100, 50
+	defaultGCPercent, lowGCPercent = 100, 50
 
-	tightFrom = 2500 // partitions
-	roomyFor  = 30 * time.Second
-	heapPause = 250 * time.Millisecond
+	lowGCMinPartitions    = 2500
+	defaultGCAfterCommand = 30 * time.Second
+	gcTuneInterval        = 250 * time.Millisecond
 )
 
-// fitHeap sets the collector's target as the ledger changes, until ctx ends.
-func fitHeap(ctx context.Context, view *ledger.View, set func(percent int)) {
+// tuneGC adjusts the garbage collector's target to the number of partitions and to recent commands in the ledger, until ctx ends.
+func tuneGC(ctx context.Context, view *ledger.View, set func(percent int)) {
 	feed := view.NewChangeFeed()
 	defer feed.Close()
 	var commanded time.Time
-	for percent, partitions := roomyGCPercent, 0; ctx.Err() == nil; {
-		recount := partitions < tightFrom
+	for percent, partitions := defaultGCPercent, 0; ctx.Err() == nil; {
+		recount := partitions < lowGCMinPartitions
 		feed.Take(func(_ string, _ int32, p *ledger.Partition) {
 			if p == nil {
 				recount = true
-			} else if p.Record != nil && p.Command != nil && time.Since(p.Command.At) < roomyFor {
+			} else if p.Record != nil && p.Command != nil && time.Since(p.Command.At) < defaultGCAfterCommand {
 				commanded = time.Now()
 			}
 		})
@@ -37,19 +37,19 @@ func fitHeap(ctx context.Context, view *ledger.View, set func(percent int)) {
 			partitions = 0
 			view.Each(func(*ledger.Partition) { partitions++ })
 		}
-		want := roomyGCPercent
-		wait := roomyFor - time.Since(commanded)
+		want := defaultGCPercent
+		wait := defaultGCAfterCommand - time.Since(commanded)
 		if commanded.IsZero() || wait <= 0 {
 			wait = time.Hour
-			if partitions >= tightFrom {
-				want = tightGCPercent
+			if partitions >= lowGCMinPartitions {
+				want = lowGCPercent
 			}
 		}
 		if want != percent {
 			percent = want
 			set(percent)
 		}
-		backoff.Sleep(ctx, heapPause)
+		backoff.Sleep(ctx, gcTuneInterval)
 		backoff.SleepOrWake(ctx, wait, feed.Wake())
 	}
 }

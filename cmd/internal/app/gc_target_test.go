@@ -26,7 +26,7 @@ func TestALargeMirrorHasATightHeapUnlessItObeysCommands(t *testing.T) {
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
 		running.Go(func() { _ = view.Run(t.Context()) })
-		running.Go(func() { fitHeap(t.Context(), view, func(p int) { percent.Store(int64(p)) }) })
+		running.Go(func() { tuneGC(t.Context(), view, func(p int) { percent.Store(int64(p)) }) })
 		write := func(partition int32, entry interface {
 			Key() string
 			Encode() ([]byte, error)
@@ -46,8 +46,8 @@ func TestALargeMirrorHasATightHeapUnlessItObeysCommands(t *testing.T) {
 			time.Sleep(d)
 			return percent.Load()
 		}
-		for n := range int32(tightFrom) {
-			if n == tightFrom-1 {
+		for n := range int32(lowGCMinPartitions) {
+			if n == lowGCMinPartitions-1 {
 				require.Zero(t, after(2*time.Second), "a small mirror sets nothing")
 			}
 			write(n, &ledger.PartitionState{
@@ -59,9 +59,9 @@ func TestALargeMirrorHasATightHeapUnlessItObeysCommands(t *testing.T) {
 				StateEpoch: 1,
 			})
 		}
-		require.EqualValues(t, tightGCPercent, after(2*time.Second))
+		require.EqualValues(t, lowGCPercent, after(2*time.Second))
 		write(0, &ledger.Command{Mirror: "m", Topic: "t", Desired: epoch.StateStopped, Seq: 1, At: time.Now()})
-		require.EqualValues(t, roomyGCPercent, after(2*time.Second))
-		require.EqualValues(t, tightGCPercent, after(roomyFor))
+		require.EqualValues(t, defaultGCPercent, after(2*time.Second))
+		require.EqualValues(t, lowGCPercent, after(defaultGCAfterCommand))
 	})
 }

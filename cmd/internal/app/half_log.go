@@ -8,35 +8,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// halfLog returns the log of one direction between named clusters. Its lines say which clusters the source and the destination are, and
-// name commands and keys as such an installation takes them.
-func halfLog(log *slog.Logger, from, to string) *slog.Logger {
-	return slog.New(wordedHandler{log.Handler(), sites.Direction{From: from, To: to}.ForLog()}).With("source", from, "destination", to)
+// directionLogger returns the logger for mirroring from one named cluster to another. Each line states which cluster is the source and
+// which is the destination. Commands and configuration keys in the lines are reworded into the form that an installation with named
+// clusters accepts.
+func directionLogger(log *slog.Logger, from, to string) *slog.Logger {
+	return slog.New(rewordingHandler{log.Handler(), sites.Direction{From: from, To: to}.ForLog()}).With("source", from, "destination", to)
 }
 
-type wordedHandler struct {
+// rewordingHandler is a [slog.Handler] for an installation whose clusters have names. It rewrites warnings and errors, so that the commands
+// and configuration keys that they suggest have the form that this installation accepts.
+type rewordingHandler struct {
 	slog.Handler
 	wording problem.Wording
 }
 
-// wordedError keeps its cause, by which repeated warnings are recognised.
-type wordedError struct {
+// rewordedError is an error whose message was rewritten for the log. It wraps the original error, so that the log's throttle can still
+// recognise repeated warnings with the same cause.
+type rewordedError struct {
 	text  string
 	cause error
 }
 
-func (e wordedError) Error() string { return e.text }
-func (e wordedError) Unwrap() error { return e.cause }
+func (e rewordedError) Error() string { return e.text }
+func (e rewordedError) Unwrap() error { return e.cause }
 
 // Handle implements slog.Handler.
-func (h wordedHandler) Handle(ctx context.Context, r slog.Record) error {
-	if r.Level < slog.LevelWarn { // those give no advice
+func (h rewordingHandler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level < slog.LevelWarn { // Messages below the warning level suggest no commands or keys.
 		return h.Handler.Handle(ctx, r)
 	}
 	out := slog.NewRecord(r.Time, r.Level, h.wording.Text(r.Message), r.PC)
 	for a := range r.Attrs {
 		if err, ok := a.Value.Any().(error); ok {
-			a.Value = slog.AnyValue(wordedError{h.wording.Text(err.Error(), problem.CommandsOf(err)...), err})
+			a.Value = slog.AnyValue(rewordedError{h.wording.Text(err.Error(), problem.CommandsOf(err)...), err})
 		}
 		command, isCommand := a.Value.Any().(problem.Command)
 		if isCommand {
@@ -48,11 +52,11 @@ func (h wordedHandler) Handle(ctx context.Context, r slog.Record) error {
 }
 
 // WithAttrs implements slog.Handler.
-func (h wordedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return wordedHandler{h.Handler.WithAttrs(attrs), h.wording}
+func (h rewordingHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return rewordingHandler{h.Handler.WithAttrs(attrs), h.wording}
 }
 
 // WithGroup implements slog.Handler.
-func (h wordedHandler) WithGroup(name string) slog.Handler {
-	return wordedHandler{h.Handler.WithGroup(name), h.wording}
+func (h rewordingHandler) WithGroup(name string) slog.Handler {
+	return rewordingHandler{h.Handler.WithGroup(name), h.wording}
 }

@@ -14,7 +14,7 @@ import (
 
 func TestTheLogOfAHalfNamesItsClusters(t *testing.T) {
 	var out strings.Builder
-	log := halfLog(slog.New(quiet(slog.NewTextHandler(&out, nil))), "old", "new").With("mirror", "m")
+	log := directionLogger(slog.New(throttleWarnings(slog.NewTextHandler(&out, nil))), "old", "new").With("mirror", "m")
 	for range 2 {
 		log.Warn("the ledger was lost", "command", problem.Run("ledger rebuild"),
 			"err", fmt.Errorf("correct source.bootstrap: %w", kconn.ErrRefused))

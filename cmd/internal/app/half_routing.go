@@ -26,22 +26,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// routes returns the admin API, in which each request goes to one half.
+// routes returns the admin API. Each request is passed to the [clusterPart] of the cluster that the request is about.
 func (a *app) routes(c *config.Config) admin.Routes {
 	var each []admin.Routes
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		each = append(each, h.routes())
 	}
 	routes := admin.Routes{}
 	for pattern := range each[0] {
 		routes[pattern] = func(w http.ResponseWriter, r *http.Request) {
-			h, err := a.asked(c, r)
+			h, err := a.partForRequest(c, r)
 			if err != nil {
-				admin.Refuse(w, err)
+				admin.RespondError(w, err)
 				return
 			}
 			if c.HasClusterNames() {
-				admin.SayWay(w, h.waves.Direction())
+				admin.SetDirectionHeaders(w, h.waves.Direction())
 			}
 			each[h.index][pattern](w, r)
 		}
@@ -57,49 +57,50 @@ func (a *app) routes(c *config.Config) admin.Routes {
 	return routes
 }
 
-func (h *half) other() *half { return h.halves[1-h.index] }
+func (h *clusterPart) other() *clusterPart { return h.parts[1-h.index] }
 
-// idle returns the half whose cluster lacks the clients of a wave, or else of the mirror. It is the one that copies their topics,
-// so it answers unless a request names the other.
-func (a *app) idle(wave string) *half {
-	if len(a.halves) == 1 {
+// standbyPart returns the part for the cluster that the clients of the wave don't use at the moment. If wave is "", the clients are those
+// of the whole mirror. That part copies the clients' topics, so it handles admin requests unless a request names the other cluster.
+func (a *app) standbyPart(wave string) *clusterPart {
+	if len(a.parts) == 1 {
 		return a.destination()
 	}
-	return a.halves[a.fronts.InUse(wave).Other()]
+	return a.parts[a.fronts.InUse(wave).Other()]
 }
 
-// waveOf returns the mirror or the wave that has a topic in either ledger, or "".
+// waveOf returns the name of the mirror or wave to which either cluster's ledger assigns the topic, or "".
 func (a *app) waveOf(topic string) string {
-	if len(a.halves) == 1 {
+	if len(a.parts) == 1 {
 		return ""
 	}
-	return cmp.Or(a.halves[0].leftWith(topic), a.halves[1].leftWith(topic))
+	return cmp.Or(a.parts[0].failoverMirror(topic), a.parts[1].failoverMirror(topic))
 }
 
-// asked returns the half that a request is for, and takes the parameter cluster out of the request.
-func (a *app) asked(c *config.Config, r *http.Request) (*half, error) {
+// partForRequest returns the [clusterPart] that is to handle an admin request. It removes the query parameter "cluster" from the request.
+func (a *app) partForRequest(c *config.Config, r *http.Request) (*clusterPart, error) {
 	q := r.URL.Query()
 	name := q.Get("cluster")
 	q.Del("cluster")
 	r.URL.RawQuery = q.Encode()
 	if name == "" {
-		return a.idle(cmp.Or(admin.WaveOf(r), a.waveOf(admin.TopicOf(r)))), nil
+		return a.standbyPart(cmp.Or(admin.WaveOf(r), a.waveOf(admin.TopicOf(r)))), nil
 	}
 	i, err := c.ClusterIndex(name)
 	if err != nil {
 		return nil, &control.Error{Kind: control.BadRequest, Cause: err.Error(), Remedy: "or leave out --cluster"}
 	}
-	return a.halves[slices.Index(c.LedgerClusters(), i)], nil
+	return a.parts[slices.Index(c.LedgerClusters(), i)], nil
 }
 
-// forget removes an instance from both ledgers. It fails unless it is in neither afterwards.
+// forget removes an instance's registration from both clusters' ledgers. It succeeds only if neither ledger contains the instance
+// afterwards.
 func (a *app) forget(ctx context.Context, r control.ForgetRequest) (found *control.Instance, _ error) {
 	var unknown, failed error
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		switch i, err := h.control.Forget(ctx, r); {
 		case err == nil:
 			found = i
-		case notFound(err):
+		case isNotFound(err):
 			unknown = err
 		default:
 			failed = err
@@ -111,30 +112,32 @@ func (a *app) forget(ctx context.Context, r control.ForgetRequest) (found *contr
 	return found, failed
 }
 
-func notFound(err error) bool {
+func isNotFound(err error) bool {
 	e, ok := errors.AsType[*control.Error](err)
 	return ok && e.Kind == control.NotFound
 }
 
-// guest reports whether the half leaves its partitions to the instances next to its cluster. If it owned some, the loss
-// of the other site would take owners along, and a failover would have to wait for their successors.
-func (h *half) guest(c *config.Config) bool {
+// isGuest reports whether this instance runs at another site than h's cluster. A guest leaves the mirroring into that cluster to the
+// instances next to the cluster. Otherwise the loss of the guest's site would take down instances that mirror partitions, and a failover
+// would have to wait until other instances had taken these partitions over.
+func (h *clusterPart) isGuest(c *config.Config) bool {
 	return c.Instance.Site != "" && c.Instance.Site != h.name
 }
 
-// left returns the topics that have failed over to the other half's cluster. It first waits until this half's ledger has heard
-// of that, which it does wave by wave.
-func (h *half) left(ctx context.Context) (topics []string, _ error) {
-	there, err := h.other().view.Sync(ctx, time.Now()) // a link that has just returned leaves the view behind
+// failedOverTopics returns the topics that have failed over from h's cluster to the other cluster. It first waits until h's own ledger
+// shows the switch too. That ledger is updated wave by wave.
+func (h *clusterPart) failedOverTopics(ctx context.Context) (topics []string, _ error) {
+	// If the link between the sites has only just come back, the copy of the other ledger is out of date.
+	otherLedger, err := h.other().view.Sync(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	h.view.UntilSwitch(ctx, func() bool { // if it never does, the verb refuses to cut
+	h.view.UntilSwitch(ctx, func() bool { // If h's ledger never catches up, the failback refuses to truncate.
 		return !slices.ContainsFunc(h.other().view.SwitchedMirrors(), func(name string) bool {
 			return h.fronts.LedgerLags(name, sites.Cluster(h.index))
 		})
 	})
-	there.Each(func(p *ledger.Partition) {
+	otherLedger.Each(func(p *ledger.Partition) {
 		if p.Partition == 0 && p.Record != nil && p.Record.State == epoch.StateStopped {
 			topics = append(topics, p.Topic)
 		}
@@ -142,51 +145,53 @@ func (h *half) left(ctx context.Context) (topics []string, _ error) {
 	return topics, nil
 }
 
-// leftAt returns the offset at which a partition failed over to the other half's cluster, or 0.
-func (h *half) leftAt(topic string, partition int32) int64 {
+// failoverOffset returns the offset at which a partition failed over from h's cluster to the other cluster, or 0.
+func (h *clusterPart) failoverOffset(topic string, partition int32) int64 {
 	if p := h.other().view.Partition(topic, partition); p != nil && p.Record != nil && p.Record.Left != nil {
 		return max(p.Record.Left.Offset, 0)
 	}
 	return 0
 }
 
-// leftWith returns the mirror or the wave that has a topic in the other half's ledger, or "".
-func (h *half) leftWith(topic string) string {
+// failoverMirror returns the name of the mirror or wave to which the other cluster's ledger assigns the topic, or "".
+func (h *clusterPart) failoverMirror(topic string) string {
 	if p := h.other().view.Partition(topic, 0); p != nil && p.Record != nil {
 		return p.Record.Mirror
 	}
 	return ""
 }
 
-// drain returns the function that waits for clients' writes to the half's mirror topics.
-func (h *half) drain(c *config.Config) func(context.Context) error {
+// drainFunc returns the function that waits until clients' writes in flight to the mirrored topics of h's cluster have finished.
+func (h *clusterPart) drainFunc(c *config.Config) func(context.Context) error {
 	if h != h.destination() {
 		return h.proxy.Front(c.Mirrors[0].Name).DrainSource
 	}
 	return h.proxy.Drain
 }
 
-// source returns the way to a mirror's source. The other half's cluster has mirror topics, so it is read through the proxy.
-func (h *half) source(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
+// sourceAccess returns the network, client options and security settings for connecting to a mirror's source. At two sites, the source has
+// mirrored topics itself, so it is read through this instance's proxy.
+func (h *clusterPart) sourceAccess(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
 	on, s := h.process.net, m.Source
-	if len(h.halves) == 2 {
+	if len(h.parts) == 2 {
 		dialer := h.proxy.Dialer
 		if h == h.destination() {
 			dialer = h.proxy.Front(m.MirrorName()).SourceDialer
 		}
-		on = inward{on, dialer(h.other().sec.TLSFor())}
+		on = proxyNet{on, dialer(h.other().sec.TLSFor())}
 		s.TLS = config.TLS{}
 	}
 	opts, sec, err := brokerlogin.Source(on, s)
 	return on, opts, sec, err
 }
 
-// inward is a network whose connections all end in this process's proxy.
-type inward struct {
+// proxyNet is a [network.Net] whose outgoing connections all lead into this process's own proxy. Lockstep's Kafka clients use it to see
+// mirrored topics with the same offsets as applications do.
+type proxyNet struct {
 	network.Net
 	dial proxy.DialFunc
 }
 
-func (n inward) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+func (n proxyNet) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	return n.dial(ctx, network, addr)
 }

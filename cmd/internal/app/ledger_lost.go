@@ -13,12 +13,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// surveyLedger lets the view become ready once it is known that the ledger doesn't stand in for a lost one, or once the
-// topics of that one are marked. It then keeps the descriptions from which the next loss can be mended.
-func (h *half) surveyLedger(ctx context.Context, vouch func()) {
+// guardAgainstLedgerLoss checks whether the ledger replaces an earlier ledger that was lost. It calls markReady, which lets the proxy serve
+// clients, once no ledger was lost or the lost ledger's topics are marked as refused. Until ctx ends, it then maintains the backup of
+// offset mappings from which a lost ledger can be rebuilt.
+func (h *clusterPart) guardAgainstLedgerLoss(ctx context.Context, markReady func()) {
 	site := rescue.Destination{Client: h.client, View: h.view, Writer: h.writer}
 	for pauses := backoff.New(100*time.Millisecond, 5*time.Second); ; {
-		lost, err := site.MarkLost(ctx, h.remembered(), vouch)
+		lost, err := site.MarkLost(ctx, h.oldLedgerEntries(), markReady)
 		if len(lost) > 0 {
 			h.log.Error("the ledger was lost: these topics are refused until an import or a rebuild of the ledger has brought them back. "+
 				"Keep them, because they may hold the only copy of their records", "topics", lost, "command", problem.Run("ledger rebuild"))
@@ -30,28 +31,29 @@ func (h *half) surveyLedger(ctx context.Context, vouch func()) {
 			return
 		}
 		wait := pauses.Next()
-		if wait > time.Second { // a new topic's leaders need a moment
+		if wait > time.Second { // The first failures are not logged, because a new topic's leaders need a moment.
 			h.log.Warn("it is not known yet whether an earlier ledger has left topics behind", "err", err, "retry_in", wait)
 		}
 		backoff.Sleep(ctx, wait)
 	}
 }
 
-// remembered returns the entries of the ledger that this process has seen replaced, or nil.
-func (h *half) remembered() []ledger.Entry {
-	if e := h.process.replaced; e != nil && e.of == h.name {
+// oldLedgerEntries returns the entries of the cluster's previous ledger, if that ledger was replaced while this process was running.
+// Otherwise it returns nil.
+func (h *clusterPart) oldLedgerEntries() []ledger.Entry {
+	if e := h.process.replaced; e != nil && e.clusterName == h.name {
 		return e.entries
 	}
 	return nil
 }
 
-// ledgerRoutes hands out the last copy of a deleted ledger.
-func (h *half) ledgerRoutes() admin.Routes {
+// ledgerRoutes returns the admin route that exports this instance's last copy of a deleted ledger.
+func (h *clusterPart) ledgerRoutes() admin.Routes {
 	return admin.Routes{"GET " + rescue.Path: admin.Query(func(context.Context, url.Values) ([]ledger.Entry, error) {
 		if h.view.Gone() && h.view.Ready() {
 			return h.view.Entries()
 		}
-		if entries := h.remembered(); entries != nil {
+		if entries := h.oldLedgerEntries(); entries != nil {
 			return entries, nil
 		}
 		return nil, &control.Error{

@@ -18,22 +18,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// ledgerPolicy remembers that somebody has given the ledger's topic configs under which it loses entries.
-type ledgerPolicy struct{ found atomic.Pointer[wrongPolicy] }
+// ledgerConfigCheck holds the result of checking the ledger topic's configs. It remembers if somebody has set configs under which the topic
+// loses entries, so that `lockstep status` can report the incident.
+type ledgerConfigCheck struct {
+	found atomic.Pointer[unsafeLedgerConfig]
+}
 
-type wrongPolicy struct {
+// unsafeLedgerConfig describes configs that were found on the ledger's topic and under which the topic can lose entries, such as
+// cleanup.policy=delete. It also says whether Lockstep could restore the required values.
+type unsafeLedgerConfig struct {
 	topic      string
-	has, needs []string // as key=value
+	has, needs []string // the actual and the required configs, as key=value
 	at         time.Time
-	// err says why the configs were not set back. It is nil if they were.
+	// err is the reason why the required configs were not restored. It is nil if they were restored.
 	err error
 }
 
-// errTrimmed keeps the configs wrong on purpose: they are all that stops the next start from serving a part of the ledger.
+// errTrimmed means that retention has already deleted ledger entries. The wrong configs are then left in place on purpose: only they keep
+// an instance that starts later from serving clients with an incomplete ledger.
 var errTrimmed = errors.New("the destination has already deleted entries")
 
-// tendPolicy sets the ledger's configs back if they are wrong. It returns nil if they are right or can't be read.
-func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
+// repairLedgerConfig restores the required configs of the ledger's topic if they are wrong, and returns what it found. It returns nil if
+// the configs are right or can't be read.
+func (h *clusterPart) repairLedgerConfig(ctx context.Context) *unsafeLedgerConfig {
 	ctx, cancel := context.WithTimeout(ctx, destinationTimeout)
 	defer cancel()
 	name, err := h.ledgerName(ctx)
@@ -44,7 +51,7 @@ func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
 	if err != nil || len(described) != 1 || described[0].Err != nil {
 		return nil
 	}
-	w := &wrongPolicy{topic: name, at: time.Now()}
+	w := &unsafeLedgerConfig{topic: name, at: time.Now()}
 	var changes []kadm.AlterConfig
 	needed := map[string]string{"cleanup.policy": "compact", "unclean.leader.election.enable": "false"}
 	for _, c := range described[0].Configs {
@@ -57,11 +64,11 @@ func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
 	before := h.policy.found.Load()
 	if len(changes) == 0 {
 		if before != nil && before.err != nil {
-			h.policy.found.Store(nil) // an operator has mended it
+			h.policy.found.Store(nil) // An operator has corrected the configs.
 		}
 		return nil
 	}
-	w.err = h.setPolicy(ctx, name, changes)
+	w.err = h.alterLedgerConfig(ctx, name, changes)
 	h.policy.found.Store(w)
 	if w.err == nil {
 		h.log.Warn("the ledger's topic had configs under which it loses entries, and Lockstep has set them back", "had", w.has)
@@ -72,7 +79,7 @@ func (h *half) tendPolicy(ctx context.Context) *wrongPolicy {
 	return w
 }
 
-func (h *half) setPolicy(ctx context.Context, name string, changes []kadm.AlterConfig) error {
+func (h *clusterPart) alterLedgerConfig(ctx context.Context, name string, changes []kadm.AlterConfig) error {
 	starts, err := ask.Offsets(ctx, h.client, logread.Start, name)
 	if err != nil {
 		return err
@@ -82,7 +89,7 @@ func (h *half) setPolicy(ctx context.Context, name string, changes []kadm.AlterC
 		return errors.New("the topic is no ledger")
 	}
 	for _, start := range all {
-		if start > 0 { // compaction leaves the start where it is
+		if start > 0 { // Compaction never moves the log start offset, so entries have been deleted.
 			return errTrimmed
 		}
 	}
@@ -98,35 +105,34 @@ func (h *half) setPolicy(ctx context.Context, name string, changes []kadm.AlterC
 
 var errNotAltered = errors.New("the destination refuses the change")
 
-// despitePolicy returns nil if the start may go on although the ledger's topic was refused. A wrong policy alone is no
-// reason to leave clients without a proxy, as long as no entry is lost.
-// refusal is the error with which ledger.EnsureTopic has rejected the existing topic.
-func (h *half) despitePolicy(ctx context.Context, refusal error) error {
-	wrong, _ := errors.AsType[*ledger.TopicError](refusal)
-	switch w := h.tendPolicy(ctx); {
-	case w == nil: // another instance may have set it back
-		ctx, cancel := context.WithTimeout(ctx, ensureWait)
+// tolerateUnsafeConfig returns nil if the instance may start although ledger.EnsureTopic has rejected the existing ledger topic with the
+// error rejection. Wrong topic configs alone are no reason to leave clients without a proxy, as long as no entry has been lost.
+func (h *clusterPart) tolerateUnsafeConfig(ctx context.Context, rejection error) error {
+	wrong, _ := errors.AsType[*ledger.TopicError](rejection)
+	switch w := h.repairLedgerConfig(ctx); {
+	case w == nil: // Another instance may have restored the configs.
+		ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 		defer cancel()
 		return ledger.EnsureTopic(ctx, h.adm, h.rf)
 	case errors.Is(w.err, errTrimmed):
-		return fmt.Errorf("ledger topic %s has %s, and %w: %s", w.topic, strings.Join(w.has, ", "), w.err, lostLedger)
+		return fmt.Errorf("ledger topic %s has %s, and %w: %s", w.topic, strings.Join(w.has, ", "), w.err, lostLedgerHint)
 	case w.err == nil, errors.Is(w.err, errNotAltered):
-		// The configs were set back, or the brokers have refused that. Either way the ledger is still whole, so the instance
-		// may start. That doesn't hold if the topic was rejected for something other than its configs.
+		// The configs were restored, or the brokers have refused the change. In both cases the ledger is still complete, so the instance
+		// may start, unless the topic was rejected for something other than its configs.
 		if wrong != nil && wrong.Kind == ledger.WrongConfigs {
 			return nil
 		}
 	}
-	return refusal
+	return rejection
 }
 
-const lostLedger = `see "The ledger topic is lost or unreadable" in docs/troubleshooting.md`
+const lostLedgerHint = `see "The ledger topic is lost or unreadable" in docs/troubleshooting.md`
 
 // trouble returns what `lockstep status` says about wrong configs of the ledger's topic, or nil if there is nothing to say.
-func (p *ledgerPolicy) trouble() *verdict.Trouble {
+func (p *ledgerConfigCheck) trouble() *verdict.Trouble {
 	w := p.found.Load()
 	if w == nil {
-		return nil // The configs were never found wrong, or an operator has mended them.
+		return nil // The configs were never found wrong, or an operator has corrected them.
 	}
 	if w.err == nil && time.Since(w.at) > verdict.IncidentLife {
 		return nil // The configs were set back so long ago that the warning has expired.
@@ -146,7 +152,7 @@ func (p *ledgerPolicy) trouble() *verdict.Trouble {
 		t.Command = tool.With("--alter", "--add-config", strings.Join(w.needs, ","))
 	}
 	if errors.Is(w.err, errTrimmed) {
-		t.Remedy = "Keep this instance running, because it still knows them, and " + lostLedger + "."
+		t.Remedy = "Keep this instance running, because it still knows them, and " + lostLedgerHint + "."
 		t.Command = tool.With("--describe")
 	}
 	return t

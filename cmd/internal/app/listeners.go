@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// follow adds a cluster's TLS files to those that the app watches.
-func (a *app) follow(s brokerlogin.Security) {
+// watchTLS adds the TLS files for a cluster to the files that the app watches for changes.
+func (a *app) watchTLS(s brokerlogin.Security) {
 	if s.TLS != nil {
 		a.tls = append(a.tls, s.TLS)
 	}
@@ -18,18 +18,18 @@ func (a *app) follow(s brokerlogin.Security) {
 
 func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	h := a.destination()
-	// Clients' connections never carry Lockstep's own certificate: a broker that
-	// takes it for a principal would give every client Lockstep's rights.
+	// Clients' connections never carry Lockstep's own certificate. A broker that derives the principal from the certificate would give
+	// every client Lockstep's rights.
 	bare, err := brokerlogin.NewSecurity("destination, for clients",
 		c.Destination.TLS.WithCertificate(config.BrokerCertificate{}), config.SASL{})
 	if err != nil {
 		return nil, err
 	}
-	a.follow(bare)
-	if err := a.noteOwnNames(c); err != nil {
+	a.watchTLS(bare)
+	if err := a.reserveOwnNames(c); err != nil {
 		return nil, err
 	}
-	a.tls = append(a.tls, &a.own)
+	a.tls = append(a.tls, &a.ownNames)
 	var listeners []proxy.Listener
 	for i := range c.Listeners {
 		l, err := newListener(c, a, &c.Listeners[i], h.sec)
@@ -44,8 +44,8 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	}
 	if c.TwoWay() {
 		s := sources[c.Mirrors[0].Name]
-		s.View = a.halves[0].view
-		s.Writer = a.halves[0].urgent
+		s.View = a.parts[0].view
+		s.Writer = a.parts[0].urgentWriter
 		sources[c.Mirrors[0].Name] = s
 	}
 	return proxy.New(proxy.Options{
@@ -68,12 +68,12 @@ func newProxy(c *config.Config, a *app) (*proxy.Proxy, error) {
 	})
 }
 
-// noteOwnNames keeps clients from getting a certificate with the name of one of the configuration's logins.
-func (a *app) noteOwnNames(c *config.Config) error {
+// reserveOwnNames collects the names of Lockstep's own logins in c, so that no client is issued a certificate with one of these names.
+func (a *app) reserveOwnNames(c *config.Config) error {
 	if !slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.ClientIdentity.CACertFile != "" }) {
 		return nil
 	}
-	return c.AddOwnNames(&a.own)
+	return c.AddOwnNames(&a.ownNames)
 }
 
 func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.Security) (proxy.Listener, error) {
@@ -90,7 +90,7 @@ func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.S
 	if l.SNI != (config.SNI{}) {
 		out.SNI = &proxy.SNI{BootstrapHost: l.SNI.BootstrapHost, BrokerHost: l.SNI.BrokerHost, AdvertisedPort: l.SNI.AdvertisedPort}
 	}
-	issuer, err := l.Issuer(&a.own)
+	issuer, err := l.Issuer(&a.ownNames)
 	if err != nil {
 		return out, err
 	}
@@ -115,7 +115,8 @@ func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.S
 		return out, err
 	}
 	if l.TLS.ClientAuth != config.ClientAuthRequired {
-		subject := "that of broker_certificate.cert_file" // only a front's source uses TLS
+		// This text remains if the destination has no TLS, and only a front's source uses the certificate.
+		subject := "that of broker_certificate.cert_file"
 		if broker.TLS != nil {
 			subject = broker.TLS.Subject()
 		}
@@ -124,6 +125,6 @@ func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.S
 			"listener", l.Address, "subject", subject)
 	}
 	out.BrokerTLS = broker.TLSFor()
-	a.follow(broker)
+	a.watchTLS(broker)
 	return out, nil
 }

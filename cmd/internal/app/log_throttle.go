@@ -14,10 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 )
 
-// quietEvery is how often a lasting cause is logged for one broker or mirror.
-const quietEvery = time.Minute
+// throttleInterval is how often a warning with a persistent cause is logged for one broker or mirror.
+const throttleInterval = time.Minute
 
-// plainCauses words the errors in a log as the command line does.
+// plainCauses rewrites the errors in a log line into the plain wording that the command line uses.
 func plainCauses(_ []string, a slog.Attr) slog.Attr {
 	if a.Value.Kind() == slog.KindAny {
 		if err, ok := a.Value.Any().(error); ok {
@@ -27,42 +27,48 @@ func plainCauses(_ []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// quietHandler keeps the log readable while a password or certificate is wrong or a cluster is down. Every retry loop
-// in Lockstep would otherwise warn at each try.
+// throttlingHandler is a [slog.Handler] that limits repeated warnings. It keeps the log readable while a password or certificate is wrong
+// or a cluster is down, when every retry loop in Lockstep would warn at each attempt.
 //
-// It passes one warning a minute for each cause, mirror and broker, with the number that it suppressed, and lowers the
-// others to debug level. For a cluster that is down, each distinct message counts separately.
-type quietHandler struct {
+// The handler logs one warning a minute for each cause, mirror and broker, and adds how many warnings it has suppressed. Suppressed
+// warnings are lowered to debug level. For a cluster that is down, each distinct message is throttled separately.
+type throttlingHandler struct {
 	slog.Handler
-	mirror string // attribute of the logger
-	told   *toldCauses
+	mirror  string // the value of the logger's attribute "mirror"
+	history *warningHistory
 }
 
-type toldCauses struct {
+// warningHistory remembers when each kind of warning was last logged, so that repetitions can be suppressed. All loggers that derive from
+// one [throttlingHandler] share one history.
+type warningHistory struct {
 	mu   sync.Mutex
 	now  func() time.Time
-	last map[toldKey]*told
+	last map[warningKey]*lastWarning
 }
 
-type toldKey struct{ cause, mirror, broker, msg string }
+// warningKey identifies a kind of warning by its cause, mirror and broker, and for some causes by its message. Warnings with the same key
+// are throttled as repetitions of each other.
+type warningKey struct{ cause, mirror, broker, msg string }
 
-type told struct {
+// lastWarning holds when a kind of warning was last logged, and how many repetitions have been suppressed since. The log's throttle uses it
+// to decide when to log the warning again.
+type lastWarning struct {
 	at      time.Time
 	skipped int
 }
 
-// maxTold limits the number of keys. When it is reached, all keys are forgotten.
-const maxTold = 1000
+// maxWarningKeys limits the number of keys in a [warningHistory]. When the limit is reached, all keys are forgotten.
+const maxWarningKeys = 1000
 
-func quiet(h slog.Handler) slog.Handler {
-	return &quietHandler{Handler: h, told: &toldCauses{now: time.Now, last: map[toldKey]*told{}}}
+func throttleWarnings(h slog.Handler) slog.Handler {
+	return &throttlingHandler{Handler: h, history: &warningHistory{now: time.Now, last: map[warningKey]*lastWarning{}}}
 }
 
 // Handle implements slog.Handler.
-func (h *quietHandler) Handle(ctx context.Context, r slog.Record) error {
+func (h *throttlingHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level == slog.LevelWarn {
 		if key, ok := h.key(r); ok {
-			skipped, warn := h.told.note(key)
+			skipped, warn := h.history.shouldLog(key)
 			switch {
 			case warn && skipped > 0:
 				r = r.Clone()
@@ -78,8 +84,8 @@ func (h *quietHandler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r) //nolint:wrapcheck // a handler's error is its caller's
 }
 
-// key returns a warning's key. ok reports whether the warning has a lasting cause.
-func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
+// key returns the key under which a warning is throttled. ok is false if the warning has no persistent cause, and so is always logged.
+func (h *throttlingHandler) key(r slog.Record) (key warningKey, ok bool) {
 	key.mirror = h.mirror
 	r.Attrs(func(a slog.Attr) bool {
 		switch a.Key {
@@ -101,7 +107,7 @@ func (h *quietHandler) key(r slog.Record) (key toldKey, ok bool) {
 	return key, key.cause != ""
 }
 
-// causeOf names a lasting cause. It returns "" for errors that are always logged.
+// causeOf returns a short name for the cause of a persistent error, such as "timeout". It returns "" for errors that are always logged.
 func causeOf(err error) string {
 	var held *brokerlogin.BackoffError
 	if errors.As(err, &held) || errors.Is(err, kerr.SaslAuthenticationFailed) {
@@ -114,27 +120,28 @@ func causeOf(err error) string {
 	return ""
 }
 
-// note reports whether to log a warning, and how many were suppressed since the last one.
-func (t *toldCauses) note(key toldKey) (skipped int, warn bool) {
+// shouldLog registers a warning, and reports whether to log it. skipped is the number of warnings with this key that were suppressed since
+// the last logged one.
+func (t *warningHistory) shouldLog(key warningKey) (skipped int, warn bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.now()
 	last := t.last[key]
-	if last != nil && now.Sub(last.at) < quietEvery {
+	if last != nil && now.Sub(last.at) < throttleInterval {
 		last.skipped++
 		return 0, false
 	}
 	if last != nil {
 		skipped = last.skipped
-	} else if len(t.last) >= maxTold {
+	} else if len(t.last) >= maxWarningKeys {
 		clear(t.last)
 	}
-	t.last[key] = &told{at: now}
+	t.last[key] = &lastWarning{at: now}
 	return skipped, true
 }
 
 // WithAttrs implements slog.Handler.
-func (h *quietHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+func (h *throttlingHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	out := *h
 	out.Handler = h.Handler.WithAttrs(attrs)
 	for _, a := range attrs {
@@ -146,7 +153,7 @@ func (h *quietHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 }
 
 // WithGroup implements slog.Handler.
-func (h *quietHandler) WithGroup(name string) slog.Handler {
+func (h *throttlingHandler) WithGroup(name string) slog.Handler {
 	out := *h
 	out.Handler = h.Handler.WithGroup(name)
 	return &out

@@ -29,9 +29,9 @@ func TestTheLogWordsCausesPlainly(t *testing.T) {
 // told each time.
 func TestOneWarningForACause(t *testing.T) {
 	var out bytes.Buffer
-	h := quiet(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo})).(*quietHandler)
+	h := throttleWarnings(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo})).(*throttlingHandler)
 	now := time.Unix(1, 0)
-	h.told.now = func() time.Time { return now }
+	h.history.now = func() time.Time { return now }
 	log := slog.New(h)
 	refused := fmt.Errorf("login: %w", kconn.ErrCredentials)
 	all := func() {
@@ -48,7 +48,7 @@ func TestOneWarningForACause(t *testing.T) {
 	out.Reset()
 	all()
 	require.Empty(t, out.String())
-	now = now.Add(quietEvery)
+	now = now.Add(throttleInterval)
 	all()
 	require.Equal(t, 4, strings.Count(out.String(), "level=WARN"), out.String())
 	require.Contains(t, out.String(), "more_like_it=19")
@@ -70,11 +70,11 @@ func TestOneWarningForACause(t *testing.T) {
 		}
 	}
 	require.Equal(t, 12, strings.Count(out.String(), "level=WARN"), out.String())
-	now = now.Add(quietEvery)
+	now = now.Add(throttleInterval)
 	log.Warn("sync of topics failed", "mirror", "dc1", "err", kconn.ErrRefused)
 	require.Contains(t, out.String(), "more_like_it=19")
 
-	debug := quiet(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	debug := throttleWarnings(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	out.Reset()
 	for range 3 {
 		slog.New(debug).Warn("x", "err", errors.Join(errors.New("y"), kconn.ErrCertificate))

@@ -8,49 +8,53 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// gather returns the process's metrics, and those of the halves that mirror.
+// gather returns the metrics of the process, and the metrics of the mirrors in the direction that is currently copying.
 func (a *app) gather() ([]*dto.MetricFamily, error) {
-	h := a.idle("")
-	if len(a.halves) == 1 {
+	h := a.standbyPart("")
+	if len(a.parts) == 1 {
 		return prometheus.Gatherers{a.reg, h.reg, h.mirrors}.Gather()
 	}
-	both := bothHalves{
-		[2]prometheus.Gatherer{a.halves[0].mirrors, a.halves[1].mirrors},
-		func(wave string) int { return a.idle(wave).index },
+	both := mergedGatherer{
+		[2]prometheus.Gatherer{a.parts[0].mirrors, a.parts[1].mirrors},
+		func(wave string) int { return a.standbyPart(wave).index },
 	}
 	return prometheus.Gatherers{a.reg, h.reg, both}.Gather()
 }
 
-// bothHalves joins the metrics of two halves' mirrors, which change roles at each switch.
-type bothHalves struct {
-	halves [2]prometheus.Gatherer
-	// idle returns the half that copies a mirror or a wave. In the other one its partitions are STOPPED, and have no lag.
-	idle func(wave string) int
+// mergedGatherer is a Prometheus gatherer that merges the metrics of the mirrors in both directions between two clusters. The directions
+// change roles at each switch, and the merge keeps the metrics continuous.
+type mergedGatherer struct {
+	gatherers [2]prometheus.Gatherer
+	// standbyIndex returns the index of the cluster into which a mirror or a wave is currently copied. On the other cluster, the partitions
+	// are STOPPED and have no lag.
+	standbyIndex func(wave string) int
 }
 
-// afterFailover reports whether a metric tells what a failover has left undone. Only the half that took the clients knows that.
-func afterFailover(f *dto.MetricFamily) bool {
+// isPostFailoverMetric reports whether a metric measures what a failover has not copied. Only the [clusterPart] of the cluster to which the
+// clients have moved has such a metric's values.
+func isPostFailoverMetric(f *dto.MetricFamily) bool {
 	return f.GetName() == "lockstep_mirror_late_records" || f.GetName() == "lockstep_groups_owed"
 }
 
-// Gather takes each series from the half that knows it. It adds the counters up, because they would otherwise jump at a switch,
-// and alerts would take old events for new ones.
-func (b bothHalves) Gather() (all []*dto.MetricFamily, err error) {
-	idle := map[string]int{} // A switch during the scrape must not let both halves give the same series.
-	copies := func(half int, m *dto.Metric) bool {
+// Gather takes each series from the direction that has its current value. Counters are summed over both directions instead. They would
+// otherwise jump at a switch, and alerts would mistake old events for new ones.
+func (b mergedGatherer) Gather() (all []*dto.MetricFamily, err error) {
+	// Each wave's standby is looked up only once, so that a switch during the scrape can't make both directions report the same series.
+	standby := map[string]int{}
+	copies := func(part int, m *dto.Metric) bool {
 		wave := waveLabel(m)
-		if _, ok := idle[wave]; !ok {
-			idle[wave] = b.idle(wave)
+		if _, ok := standby[wave]; !ok {
+			standby[wave] = b.standbyIndex(wave)
 		}
-		return idle[wave] == half
+		return standby[wave] == part
 	}
-	for half, g := range b.halves {
+	for part, g := range b.gatherers {
 		families, failed := g.Gather()
 		err = errors.Join(err, failed)
 		for _, f := range families {
 			counter := f.GetType() == dto.MetricType_COUNTER
 			if !counter {
-				f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool { return copies(half, m) == afterFailover(f) })
+				f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool { return copies(part, m) == isPostFailoverMetric(f) })
 			}
 			switch i := slices.IndexFunc(all, func(own *dto.MetricFamily) bool { return own.GetName() == f.GetName() }); {
 			case i < 0:

@@ -21,7 +21,7 @@ func TestCountersDontJumpAtASwitch(t *testing.T) {
 		return r
 	}
 	values := func(idle int) (out []string) {
-		b := bothHalves{[2]prometheus.Gatherer{half(1, "a"), half(10, "b")}, func(string) int { return idle }}
+		b := mergedGatherer{[2]prometheus.Gatherer{half(1, "a"), half(10, "b")}, func(string) int { return idle }}
 		all, err := prometheus.Gatherers{b}.Gather()
 		require.NoError(t, err)
 		for _, f := range all {

@@ -24,66 +24,68 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// mirrors are all mirrors of one configuration. A reload replaces the whole set:
-// the old one shuts down cleanly, and the new one continues from the ledger.
-type mirrors struct {
-	manager    *mirror.Manager // nil: no mirror is configured
+// mirrorSet holds all mirrors that were built from one version of the configuration. A reload replaces the whole set: the old set shuts
+// down cleanly, and the new set continues from the state in the ledger.
+type mirrorSet struct {
+	manager    *mirror.Manager // nil if no mirror is configured
 	reg        *prometheus.Registry
 	tls        []tlsconf.Reloader
 	switchable map[string]*switchover.Mirror
 }
 
-func (s *mirrors) close() {
+func (s *mirrorSet) close() {
 	if s.manager != nil {
 		s.manager.Close()
 	}
 }
 
-// mirrorSlot holds the mirrors that run, and those that are to run next.
+// mirrorSlot holds the set of mirrors that is running, and the set that a configuration reload has scheduled to replace it. Other
+// components reach the running mirrors through the slot, so that a reload doesn't affect them.
 type mirrorSlot struct {
-	none mirror.Manager
-	mu   sync.Mutex
-	now  *mirrors
-	next *mirrors
-	over bool          // runMirrors has ended: nothing runs any more
-	wake chan struct{} // may hold a stale token after step
+	emptyManager mirror.Manager
+	mu           sync.Mutex
+	current      *mirrorSet
+	next         *mirrorSet
+	ended        bool          // runMirrors has returned, so no further set will run
+	wake         chan struct{} // wake signals that a set was scheduled. After advance, it may still contain an outdated signal.
 }
 
-func newMirrorSlot(first *mirrors) *mirrorSlot {
-	return &mirrorSlot{now: first, wake: make(chan struct{}, 1)}
+func newMirrorSlot(first *mirrorSet) *mirrorSlot {
+	return &mirrorSlot{current: first, wake: make(chan struct{}, 1)}
 }
 
-// manager returns the manager of the running mirrors. If there are none, it is one that can only be asked, and knows nothing.
-func (s *mirrorSlot) manager() *mirror.Manager { return cmp.Or(s.running(), &s.none) }
+// manager returns the manager of the running mirrors. If no mirror is configured, it returns an empty manager, which supports only queries
+// and returns no data.
+func (s *mirrorSlot) manager() *mirror.Manager { return cmp.Or(s.running(), &s.emptyManager) }
 
-// running is manager, but returns nil then.
+// running returns the manager of the running mirrors, or nil if no mirror is configured.
 func (s *mirrorSlot) running() *mirror.Manager {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.now.manager
+	return s.current.manager
 }
 
-// tlsFiles returns those of the running mirrors' sources.
+// tlsFiles returns the TLS files for the sources of the running mirrors.
 func (s *mirrorSlot) tlsFiles() []tlsconf.Reloader {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.now.tls
+	return s.current.tls
 }
 
 // Gather returns the metrics of the running mirrors.
 func (s *mirrorSlot) Gather() ([]*dto.MetricFamily, error) {
 	s.mu.Lock()
-	reg := s.now.reg
+	reg := s.current.reg
 	s.mu.Unlock()
 	return reg.Gather()
 }
 
 // replace schedules another set of mirrors.
-func (s *mirrorSlot) replace(next *mirrors) {
+func (s *mirrorSlot) replace(next *mirrorSet) {
 	s.mu.Lock()
 	old := s.next
 	s.next = next
-	if s.over {
+	if s.ended {
 		old = next
 		s.next = nil
 	}
@@ -94,26 +96,26 @@ func (s *mirrorSlot) replace(next *mirrors) {
 	turn.Wake(s.wake)
 }
 
-// waits reports whether another set is scheduled. If not, the running set must go
-// on, because a set that has ended can't be started again.
-func (s *mirrorSlot) waits() bool {
+// hasNext reports whether another set of mirrors is scheduled. If none is, the running set must keep running, because a set that has ended
+// can't be started again.
+func (s *mirrorSlot) hasNext() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next != nil
 }
 
-// step makes the scheduled set the current one.
-func (s *mirrorSlot) step() {
+// advance makes the scheduled set the current one.
+func (s *mirrorSlot) advance() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.next != nil {
-		s.now = s.next
+		s.current = s.next
 		s.next = nil
 	}
 }
 
-// goesOn reports whether the scheduled set has any mirror.
-func (s *mirrorSlot) goesOn() bool {
+// nextHasMirrors reports whether a set is scheduled that contains at least one mirror.
+func (s *mirrorSlot) nextHasMirrors() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next != nil && s.next.manager != nil
@@ -123,52 +125,51 @@ func (s *mirrorSlot) goesOn() bool {
 func (s *mirrorSlot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.over = true
+	s.ended = true
 	if s.next != nil {
 		s.next.close()
 		s.next = nil
 	}
 }
 
-// runMirrors runs the mirrors of the newest configuration until ctx ends, or
-// until they end by themselves, which is an error.
-func (h *half) runMirrors(ctx context.Context, address string) error {
+// runMirrors runs the mirrors of the newest configuration until ctx ends. It returns an error if the mirrors end by themselves.
+func (h *clusterPart) runMirrors(ctx context.Context, address string) error {
 	defer h.mirrors.end()
-	if m := h.mirrors.now.manager; m != nil && ctx.Err() == nil {
+	if m := h.mirrors.current.manager; m != nil && ctx.Err() == nil {
 		m.LookAhead()
 	}
 	err := ctx.Err()
 	if err == nil && h.waitView(ctx) {
-		err = h.onlyOne(address)
+		err = h.checkUniqueID(address)
 	}
 	if err != nil || ctx.Err() != nil {
-		h.mirrors.now.close()
+		h.mirrors.current.close()
 		if ctx.Err() != nil {
 			return nil
 		}
 		return err
 	}
 	for {
-		again, err := h.runOnce(ctx, h.mirrors.now)
+		again, err := h.runOnce(ctx, h.mirrors.current)
 		if err != nil {
 			h.log.Error("the mirrors have ended, so this instance ends", "err", err)
 		}
 		if !again || err != nil {
 			return err
 		}
-		h.mirrors.step()
+		h.mirrors.advance()
 		h.log.Info("the mirrors run with their new settings")
 	}
 }
 
-// runOnce runs one set of mirrors until ctx ends or another set is scheduled. again reports the second case.
-func (h *half) runOnce(ctx context.Context, set *mirrors) (again bool, err error) {
+// runOnce runs one set of mirrors until ctx ends or another set is scheduled. again is true if another set is scheduled.
+func (h *clusterPart) runOnce(ctx context.Context, set *mirrorSet) (again bool, err error) {
 	run, stop := context.WithCancel(ctx)
 	defer stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
-	wg.Go(func() { tlsconf.Watch(run, lookEvery, h.log, set.tls...) })
+	wg.Go(func() { tlsconf.Watch(run, filePollInterval, h.log, set.tls...) })
 	done := make(chan error, 1)
 	if set.manager != nil {
 		wg.Go(func() { done <- set.manager.Run(run) })
@@ -180,10 +181,10 @@ func (h *half) runOnce(ctx context.Context, set *mirrors) (again bool, err error
 		case <-ctx.Done():
 			ended = true
 		case <-h.mirrors.wake:
-			again = h.mirrors.waits()
+			again = h.mirrors.hasNext()
 		}
 	}
-	if again && set.manager != nil && h.mirrors.goesOn() {
+	if again && set.manager != nil && h.mirrors.nextHasMirrors() {
 		set.manager.Stay()
 	}
 	stop()
@@ -199,30 +200,30 @@ func (h *half) runOnce(ctx context.Context, set *mirrors) (again bool, err error
 }
 
 // newMirrors builds a configuration's mirrors without connecting them.
-func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
-	set := &mirrors{reg: prometheus.NewRegistry(), switchable: map[string]*switchover.Mirror{}}
+func (h *clusterPart) newMirrors(c *config.Config) (*mirrorSet, error) {
+	set := &mirrorSet{reg: prometheus.NewRegistry(), switchable: map[string]*switchover.Mirror{}}
 	if len(c.Mirrors) == 0 {
 		return set, nil
 	}
-	// Rewritten batches need buffers beyond the memory limit. A smaller pool would
-	// allocate them again for every fetch.
+	// Rewritten batches need buffers in addition to the memory limit, so the pool keeps twice that limit. A smaller pool would allocate
+	// these buffers again for every fetch.
 	pool := &kconn.Pool{Keep: 2 * int(c.Limits.MirrorMemory)}
 	dialer := func(on network.Net, s brokerlogin.Security) *kconn.Dialer { return newDialer(c, on, s, pool) }
 	o := mirror.Options{
 		Destination: mirror.Access{Client: h.opts, Dialer: dialer(h.process.net, h.sec)},
 		View:        h.view, Writer: h.writer, MemoryLimit: int64(c.Limits.MirrorMemory),
-		Unclean: h.uncleanElections, MaxBytesPerSecond: h.switches.maxBytesPerSecond, Unsaved: &h.process.unsaved[h.index],
-		Guest: h.guest(c), InstanceID: c.Instance.ID, SessionTimeout: c.Instance.SessionTimeout.Std(), Logger: h.log, Registerer: set.reg,
+		Unclean: h.uncleanElections, MaxBytesPerSecond: h.settings.maxBytesPerSecond, Unsaved: &h.process.unsaved[h.index],
+		Guest: h.isGuest(c), InstanceID: c.Instance.ID, SessionTimeout: c.Instance.SessionTimeout.Std(), Logger: h.log, Registerer: set.reg,
 	}
 	o.Urgent = c.TwoWay() && len(c.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0
-	ways := map[string]mirror.Access{} // a wave has that of its mirror
+	sources := map[string]mirror.Access{} // by mirror; a wave uses its mirror's entry
 	for _, m := range c.MirrorsAndWaves() {
 		mo, err := mirrorOptions(c, &m)
-		if _, known := ways[m.MirrorName()]; !known {
-			on, client, sec, failed := h.source(&m)
+		if _, known := sources[m.MirrorName()]; !known {
+			on, client, sec, failed := h.sourceAccess(&m)
 			err = cmp.Or(failed, err)
 			if err == nil {
-				ways[m.MirrorName()] = mirror.Access{Client: client, Dialer: dialer(on, sec)}
+				sources[m.MirrorName()] = mirror.Access{Client: client, Dialer: dialer(on, sec)}
 			}
 			if sec.TLS != nil {
 				set.tls = append(set.tls, sec.TLS)
@@ -231,14 +232,14 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
-		mo.Source = ways[m.MirrorName()]
+		mo.Source = sources[m.MirrorName()]
 		mo.Waves = mo.Waves.With(&h.adopted)
 		if c.TwoWay() {
 			mo.SourceLedger = h.other().view
 			mo.ACLs.Renaming = h.renaming(c)
 		}
 		o.Mirrors = append(o.Mirrors, mo)
-		set.switchable[m.Name] = h.switchable(c, &m, &mo)
+		set.switchable[m.Name] = h.newSwitchMirror(c, &m, &mo)
 	}
 	var err error
 	set.manager, err = mirror.New(o)
@@ -248,11 +249,11 @@ func (h *half) newMirrors(c *config.Config) (*mirrors, error) {
 	return set, nil
 }
 
-func (h *half) renaming(c *config.Config) mirror.Renaming {
+func (h *clusterPart) renaming(c *config.Config) mirror.Renaming {
 	return parity.Renaming(c, h.users, epoch.Side(h.index))
 }
 
-// mirrorOptions translates all of a mirror's configuration but the way to its source.
+// mirrorOptions converts a mirror's configuration into its options. It leaves out the settings for connecting to the source.
 func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, error) {
 	o := mirror.MirrorOptions{
 		Name:              m.Name,
@@ -308,7 +309,7 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 	return o, nil
 }
 
-// newDialer returns one for Lockstep's own connections. pool may be nil.
+// newDialer returns a dialer for Lockstep's own connections to brokers. pool may be nil.
 func newDialer(c *config.Config, on network.Net, s brokerlogin.Security, pool *kconn.Pool) *kconn.Dialer {
 	d := &kconn.Dialer{
 		TLS:      s.TLSFor(),

@@ -17,7 +17,7 @@ func TestNamelessIsTold(t *testing.T) {
 	c.Mirrors = []config.Mirror{{Name: "dc1"}, {Name: "dc2"}}
 	said := func() string {
 		var b bytes.Buffer
-		warnNameless(slog.New(slog.NewTextHandler(&b, nil)), &c, func(m string) bool { return m == "dc2" })
+		warnMissingID(slog.New(slog.NewTextHandler(&b, nil)), &c, func(m string) bool { return m == "dc2" })
 		return b.String()
 	}
 	require.Contains(t, said(), "mirror=dc2")

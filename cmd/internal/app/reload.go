@@ -17,31 +17,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Reload is where a changed configuration comes from.
+// Reload specifies how a running instance picks up configuration changes: the file to watch, and a signal that makes the instance read the
+// file at once.
 type Reload struct {
-	Path string           // the file, which is polled
+	Path string           // the configuration file, which is polled
 	Now  <-chan os.Signal // triggers an immediate read; may be nil
 }
 
-// lookEvery is how often the file is looked at.
-const lookEvery = 2 * time.Second
+// filePollInterval is how often the configuration file, the TLS files and the users file are checked for changes.
+const filePollInterval = 2 * time.Second
 
-// switches are the settings that change without a restart.
-type switches struct {
+// runtimeSettings holds the settings that a configuration reload changes in place, while the components that read them keep running. These
+// are the log level, and each mirror's rate limit and support for unclean leader elections.
+type runtimeSettings struct {
 	level   slog.LevelVar
 	unclean atomic.Pointer[map[string]bool]  // unclean_leader_election, by mirror
 	rates   atomic.Pointer[map[string]int64] // max_bytes_per_second, by mirror
 }
 
-func newSwitches(c *config.Config) *switches {
-	s := &switches{}
+func newRuntimeSettings(c *config.Config) *runtimeSettings {
+	s := &runtimeSettings{}
 	s.set(c)
 	return s
 }
 
-func (s *switches) set(c *config.Config) {
+func (s *runtimeSettings) set(c *config.Config) {
 	var level slog.Level
-	_ = level.UnmarshalText([]byte(c.Log.Level)) // checked with the config
+	_ = level.UnmarshalText([]byte(c.Log.Level)) // The level was validated when the configuration was loaded.
 	s.level.Set(level)
 	unclean := map[string]bool{}
 	rates := map[string]int64{}
@@ -53,45 +55,44 @@ func (s *switches) set(c *config.Config) {
 	s.rates.Store(&rates)
 }
 
-func (s *switches) maxBytesPerSecond(mirror string) int64 { return (*s.rates.Load())[mirror] }
+func (s *runtimeSettings) maxBytesPerSecond(mirror string) int64 { return (*s.rates.Load())[mirror] }
 
-// uncleanElections reports whether a topic is mirrored with support for unclean leader elections. A setting made with a
-// verb overrides the configuration, and a wave has its mirror's until it gets one.
-func (h *half) uncleanElections(mirror, topic string) bool {
+// uncleanElections reports whether a topic is mirrored with support for unclean leader elections. A setting that an operator has made with
+// a command overrides the configuration. A wave uses its mirror's setting unless it has its own.
+func (h *clusterPart) uncleanElections(mirror, topic string) bool {
 	set := cmp.Or(h.view.MirrorSettings(mirror), h.view.MirrorSettings(wavenote.MirrorOf(h.view, mirror)))
-	return set.SupportsUnclean(topic, (*h.switches.unclean.Load())[mirror])
+	return set.SupportsUnclean(topic, (*h.settings.unclean.Load())[mirror])
 }
 
-// reload follows the configuration file until ctx ends, and returns the
-// configuration in effect then. It logs and ignores changes that need a restart.
-// It takes a change only when two reads agree, because a half-written file may be
-// valid and lack mirrors.
+// reload watches the configuration file and applies its changes until ctx ends. It returns the configuration that is then in effect.
+// Changes that need a restart are logged and ignored. A change is applied only when two reads in a row agree, because a half-written file
+// may be valid and yet lack some mirrors.
 func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Config {
 	running := c
-	look := func() [sha256.Size]byte {
+	checksum := func() [sha256.Size]byte {
 		b, err := config.ReadFile(r.Path)
-		if err != nil { // treat it as empty, so that the error is logged once
+		if err != nil { // An unreadable file is treated as empty, so that the error is logged only once.
 			b = nil
 		}
 		return sha256.Sum256(bytes.TrimSpace(b))
 	}
-	taken := look()
-	last := look()
-	tick := time.NewTicker(lookEvery)
+	taken := checksum()
+	last := checksum()
+	tick := time.NewTicker(filePollInterval)
 	defer tick.Stop()
 	for {
-		asked := false
+		signalled := false
 		select {
 		case <-ctx.Done():
 			return running
 		case <-r.Now:
-			asked = true
+			signalled = true
 		case <-tick.C:
 		}
-		now := look()
+		now := checksum()
 		settled := now == last && now != taken
 		last = now
-		if !asked && !settled {
+		if !signalled && !settled {
 			continue
 		}
 		taken = now
@@ -100,12 +101,12 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 			a.log.Error("the changed configuration is not taken: everything stays as it was", "err", err)
 			continue
 		}
-		running = a.take(running, next)
+		running = a.applyConfig(running, next)
 	}
 }
 
-// take applies the reloadable settings and returns the configuration that is then in effect.
-func (a *app) take(running, next *config.Config) *config.Config {
+// applyConfig applies the reloadable settings of next, and returns the configuration that is then in effect.
+func (a *app) applyConfig(running, next *config.Config) *config.Config {
 	taken := []string{}
 	refused := []string{}
 	ofMirrors := false
@@ -123,17 +124,17 @@ func (a *app) take(running, next *config.Config) *config.Config {
 		a.log.Error("these settings can't be changed while running: restart for them", "keys", refused)
 	}
 	now := running.WithReloadable(next)
-	a.refused.Store(nil)
+	a.reloadErr.Store(nil)
 	if ofMirrors {
 		if err := a.replaceMirrors(now); err != nil {
 			a.log.Error("nothing of the changed configuration is taken, as its mirrors can't be set up: everything stays as it was",
 				"keys", taken, "err", err)
-			a.refused.Store(&err)
+			a.reloadErr.Store(&err)
 			return running
 		}
 	}
 	a.proxy.SetLimits(proxyLimits(&now.Limits))
-	a.switches.set(now)
+	a.settings.set(now)
 	switch {
 	case len(taken) > 0:
 		a.log.Info("configuration reloaded", "changed", taken)
@@ -143,10 +144,11 @@ func (a *app) take(running, next *config.Config) *config.Config {
 	return now
 }
 
-// replaceMirrors changes nothing unless every half's mirrors can be set up.
+// replaceMirrors replaces the running mirrors with those of configuration c. It changes nothing unless the new mirrors can be set up for
+// every destination cluster.
 func (a *app) replaceMirrors(c *config.Config) (err error) {
-	var sets []*mirrors
-	for _, h := range a.halves {
+	var sets []*mirrorSet
+	for _, h := range a.parts {
 		if set, failed := h.newMirrors(h.config(c)); failed != nil {
 			err = failed
 		} else {
@@ -154,7 +156,7 @@ func (a *app) replaceMirrors(c *config.Config) (err error) {
 		}
 	}
 	if err == nil {
-		err = a.noteOwnNames(c)
+		err = a.reserveOwnNames(c)
 		if err == nil {
 			err = a.reloadFronts(c)
 		}
@@ -164,18 +166,18 @@ func (a *app) replaceMirrors(c *config.Config) (err error) {
 			set.close()
 			continue
 		}
-		h := a.halves[i]
-		h.protect(set)
+		h := a.parts[i]
+		h.attachKeeper(set)
 		h.mirrors.replace(set)
-		h.setTerms(h.config(c))
+		h.configureKeeper(h.config(c))
 		h.waves.SetMirrors(set.switchable)
-		h.control.SetMirrors(declared(h.config(c)))
+		h.control.SetMirrors(declaredMirrors(h.config(c)))
 		h.registrar.SetMirrors(fingerprints(h.config(c)))
 	}
 	return err
 }
 
-// fingerprints are the mirrors' settings that must be the same everywhere.
+// fingerprints returns, by mirror, the settings that must be the same on all instances.
 func fingerprints(c *config.Config) map[string]map[string]string {
 	if len(c.Mirrors) == 0 {
 		return nil
@@ -190,72 +192,76 @@ func fingerprints(c *config.Config) map[string]map[string]string {
 	return out
 }
 
-// differTolerance is how long instances may differ without a warning, as they do
-// while a change is rolled out.
-const differTolerance = 30 * time.Second
+// configDiffTolerance is how long the instances' configurations may differ without a warning. They normally differ while a change is rolled
+// out.
+const configDiffTolerance = 30 * time.Second
 
-// compareConfigs warns when another instance has had different settings for the
-// same mirror for a while. The instance that started later warns, once per
-// difference.
-func (h *half) compareConfigs(ctx context.Context) {
+// compareConfigs logs a warning when another instance has had different settings for the same mirror for a while. Of the two instances,
+// only the one that started later warns, once for each difference.
+func (h *clusterPart) compareConfigs(ctx context.Context) {
 	if h.view.WaitReady(ctx) != nil {
 		return
 	}
-	var known differences
+	var known configDiffs
 	for {
 		changed := h.view.Changed()
-		for _, d := range known.note(h.control.Differing(), time.Now()) {
-			if h.later(d.instance) {
+		for _, d := range known.update(h.control.ConfigDifferences(), time.Now()) {
+			if h.startedAfter(d.instance) {
 				h.log.Warn("another instance has other settings for this mirror: whichever mirrors a partition follows its own; make them the same",
 					"mirror", d.mirror, "instance", d.instance, "keys", d.keys)
 			}
 		}
-		if !turn.Wait(ctx, changed) { // leases are renewed all the time
+		if !turn.Wait(ctx, changed) { // The wait is short, because instances keep renewing their leases in the ledger.
 			return
 		}
-		if !backoff.Sleep(ctx, time.Second) { // the ledger changes all the time
+		if !backoff.Sleep(ctx, time.Second) { // The pause limits the work, because the ledger changes all the time.
 			return
 		}
 	}
 }
 
-// differences tracks where this instance's settings differ from those of other instances.
-type differences map[difference]*differs
+// configDiffs tracks the mirrors that other instances configure differently from this instance, so that each lasting difference is logged
+// once.
+type configDiffs map[configDiffKey]*configDiff
 
-type difference struct{ mirror, instance string }
+// configDiffKey is the key of a configuration difference in [configDiffs]: the name of a mirror, and the id of another instance that
+// configures this mirror differently.
+type configDiffKey struct{ mirror, instance string }
 
-type differs struct {
-	difference
-	keys  []string
-	since time.Time
-	told  bool
+// configDiff describes in which keys another instance's configuration of a mirror differs from this instance's, and since when. It is used
+// to warn once about a difference that lasts.
+type configDiff struct {
+	configDiffKey
+	keys     []string
+	since    time.Time
+	reported bool
 }
 
-// note records the present differences, by mirror and instance. It returns each
-// one once, when it has lasted for differTolerance.
-func (d *differences) note(now map[string]map[string][]string, at time.Time) (tell []*differs) {
+// update replaces the tracked differences with now, which has the differing keys by mirror and instance. It returns the differences that
+// have lasted for configDiffTolerance and that it has not returned before.
+func (d *configDiffs) update(now map[string]map[string][]string, at time.Time) (toReport []*configDiff) {
 	was := *d
-	*d = differences{}
+	*d = configDiffs{}
 	for mirror, by := range now {
 		for instance, keys := range by {
-			k := difference{mirror, instance}
+			k := configDiffKey{mirror, instance}
 			x := was[k]
 			if x == nil {
-				x = &differs{difference: k, since: at}
+				x = &configDiff{configDiffKey: k, since: at}
 			}
 			x.keys = keys
-			if !x.told && at.Sub(x.since) >= differTolerance {
-				x.told = true
-				tell = append(tell, x)
+			if !x.reported && at.Sub(x.since) >= configDiffTolerance {
+				x.reported = true
+				toReport = append(toReport, x)
 			}
 			(*d)[k] = x
 		}
 	}
-	return tell
+	return toReport
 }
 
-// later reports whether this instance was started after another one.
-func (h *half) later(other string) bool {
+// startedAfter reports whether this instance was started after the instance with the id other.
+func (h *clusterPart) startedAfter(other string) bool {
 	var mine, theirs *ledger.Instance
 	for _, i := range h.view.Instances() {
 		switch i.ID {

@@ -168,17 +168,17 @@ func TestQuickReloads(t *testing.T) {
 // Instances that differ while a change is rolled out are not told of; what has
 // been so for a while is, once, and again when it was right in between.
 func TestDifferencesAreToldLate(t *testing.T) {
-	var d differences
+	var d configDiffs
 	at := time.Unix(0, 0)
 	differ := map[string]map[string][]string{"dc1": {"i2": {"acks"}}}
-	require.Empty(t, d.note(differ, at))
-	require.Empty(t, d.note(differ, at.Add(differTolerance-1)))
-	require.Empty(t, d.note(nil, at.Add(differTolerance)), "rolled out")
-	require.Empty(t, d.note(differ, at.Add(differTolerance)))
-	told := d.note(map[string]map[string][]string{"dc1": {"i2": {"acks", "bump_step"}, "i3": {"acks"}}}, at.Add(2*differTolerance))
+	require.Empty(t, d.update(differ, at))
+	require.Empty(t, d.update(differ, at.Add(configDiffTolerance-1)))
+	require.Empty(t, d.update(nil, at.Add(configDiffTolerance)), "rolled out")
+	require.Empty(t, d.update(differ, at.Add(configDiffTolerance)))
+	told := d.update(map[string]map[string][]string{"dc1": {"i2": {"acks", "bump_step"}, "i3": {"acks"}}}, at.Add(2*configDiffTolerance))
 	require.Len(t, told, 1)
-	require.Equal(t, differs{difference{"dc1", "i2"}, []string{"acks", "bump_step"}, at.Add(differTolerance), true}, *told[0])
-	require.Empty(t, d.note(differ, at.Add(3*differTolerance)), "once")
+	require.Equal(t, configDiff{configDiffKey{"dc1", "i2"}, []string{"acks", "bump_step"}, at.Add(configDiffTolerance), true}, *told[0])
+	require.Empty(t, d.update(differ, at.Add(3*configDiffTolerance)), "once")
 }
 
 // A change that can't be taken is not followed by the word that it was.

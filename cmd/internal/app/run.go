@@ -19,22 +19,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// process holds the state that survives when the app is rebuilt for another destination cluster.
+// process holds the state that lasts as long as the Lockstep process, such as the instance id, the logger and the listening sockets. This
+// state survives when the other components are rebuilt because the destination cluster was replaced.
 type process struct {
-	id        string
-	net       network.Net
-	log       *slog.Logger
-	switches  *switches
-	sockets   *sockets.Set
-	reload    *Reload
-	tellReady func()            // nil: nobody waits
-	replaced  *replacedError    // the last replacement of the destination; nil: none
-	unsaved   [2]mirror.Unsaved // by the index of the half
+	id          string
+	net         network.Net
+	log         *slog.Logger
+	settings    *runtimeSettings
+	sockets     *sockets.Set
+	reload      *Reload
+	signalReady func()            // nil if nobody waits for readiness
+	replaced    *replacedError    // the latest replacement of a destination or its ledger, or nil
+	unsaved     [2]mirror.Unsaved // indexed like app.parts
 
 	setGCPercent func(percent int) // may be nil
 }
 
-// listen opens a port. Only the operating system's sockets can outlive the process.
+// listen opens a listening port. A real socket is kept in p.sockets, so that it can outlive the process. A socket of a simulated network
+// can't be kept.
 func (p *process) listen(kind, address string) (net.Listener, error) {
 	if _, simulated := p.net.(network.Simulated); simulated {
 		return p.net.Listen(kind, address)
@@ -42,42 +44,43 @@ func (p *process) listen(kind, address string) (net.Listener, error) {
 	return p.sockets.Listen(kind, address)
 }
 
-// relievedError ends an app because a new process takes over.
-type relievedError struct{ by string }
+// handoverError is the error that makes a running instance shut down because a new Lockstep process is ready to take over its listening
+// sockets, as in an upgrade.
+type handoverError struct{ successorID string }
 
-func (e *relievedError) Error() string { return "instance " + e.by + " takes over" }
+func (e *handoverError) Error() string { return "instance " + e.successorID + " takes over" }
 
-// Run serves until ctx ends or a new process takes over, and returns when it has handed over and closed everything. It
-// fails at once for mistakes that it can detect at the start. It retries after later errors, and reports them in
-// /readyz, the log and the metrics.
+// Run runs a Lockstep instance until ctx ends or a new process takes over. It returns after everything has been handed over and closed. Run
+// fails at once for mistakes that it can detect at startup. After later errors it retries, and reports the errors in /readyz, the log and
+// the metrics.
 func Run(ctx context.Context, c *config.Config, o Options) error {
-	p := &process{id: instanceID(c), net: network.Of(ctx), switches: newSwitches(c), reload: o.Reload, setGCPercent: o.SetGCPercent}
-	p.log = newLogger(c.Log, &p.switches.level, o.LogTo)
+	p := &process{id: instanceID(c), net: network.Of(ctx), settings: newRuntimeSettings(c), reload: o.Reload, setGCPercent: o.SetGCPercent}
+	p.log = newLogger(c.Log, &p.settings.level, o.LogTo)
 	p.sockets = sockets.Open(o.Sockets, p.log)
 	defer p.sockets.Close()
 	if o.Ready != nil {
-		p.tellReady = sync.OnceFunc(func() { close(o.Ready) })
+		p.signalReady = sync.OnceFunc(func() { close(o.Ready) })
 	}
 	for {
 		a, err := build(c, p)
 		if err != nil {
 			return err
 		}
-		p.sockets.Settle()
+		p.sockets.FinishListening()
 		p.log.Info("starting", "instance", p.id, "version", version.String(), "mirrors", len(c.Mirrors))
 		c, err = a.run(ctx, c)
 		a.close()
-		// again says that the destination has become another cluster or has a new ledger, so the app must be built anew.
-		// relieved says that a new Lockstep process takes over the listening sockets, as in an upgrade.
+		// again means that the destination was replaced by another cluster or has a new ledger, so the app must be rebuilt. handedOver
+		// means that a new Lockstep process takes over the listening sockets, as in an upgrade.
 		replaced, again := errors.AsType[*replacedError](err)
-		_, relieved := errors.AsType[*relievedError](err)
-		if !relieved && again {
-			// A new process may already have the sockets, and wait for this one to end. It would go on waiting if this one
+		_, handedOver := errors.AsType[*handoverError](err)
+		if !handedOver && again {
+			// A new process may already have the sockets, and be waiting for this process to end. It would keep waiting if this process
 			// built another app.
-			relieved = p.sockets.Awaited()
+			handedOver = p.sockets.HasSuccessor()
 		}
 		switch {
-		case relieved:
+		case handedOver:
 			p.sockets.Close()
 			p.log.Info("the new process has taken over", "waits_for_sigterm", o.StayAfterHandover)
 			if o.StayAfterHandover {
@@ -96,18 +99,19 @@ func Run(ctx context.Context, c *config.Config, o Options) error {
 	}
 }
 
-// reread applies the changes that were saved to the configuration file while no app followed it.
+// reread applies the changes that were saved to the configuration file while the app was being rebuilt, and so was not watching the file.
 func (p *process) reread(c *config.Config) *config.Config {
 	if p.reload != nil {
 		if next, err := config.Load(p.reload.Path); err == nil {
 			c = c.WithReloadable(next)
-			p.switches.set(c)
+			p.settings.set(c)
 		}
 	}
 	return c
 }
 
-// stage is a group of goroutines that end together.
+// stage is a group of goroutines that are cancelled and awaited together. An instance runs its components in several stages, so that it can
+// shut them down in the order of their dependencies.
 type stage struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -134,8 +138,8 @@ func (s *stage) end() {
 	s.wg.Wait()
 }
 
-// run runs the app until ctx ends or one of its parts returns an error. It returns
-// the configuration then in effect, and the first error.
+// run runs the app until ctx ends or one of its components returns an error. It returns the configuration that is then in effect, and the
+// first error.
 func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -154,7 +158,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	switching := newStage(ctx, fail)
 	base := newStage(ctx, fail)
 
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		base.run(func(ctx context.Context) error {
 			if err := h.ensureLedger(ctx); err != nil {
 				return err
@@ -163,7 +167,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 		})
 	}
 	inEffect := c
-	if a.relievePredecessor(ctx, c.Admin.Address) {
+	if a.takeOverFromPredecessor(ctx, c.Admin.Address) {
 		a.startBase(base, c)
 		if r := a.process.reload; r != nil {
 			base.run(func(ctx context.Context) error {
@@ -176,7 +180,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 			return nil
 		})
 		a.startWatchers(watchers)
-	} else { // the two below only release what they hold
+	} else { // ctx has ended. The proxy and the mirrors are still run below, but only to release their resources.
 		mirrors.cancel()
 		clients.cancel()
 		if a.admin != nil {
@@ -184,7 +188,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 		}
 	}
 	clients.run(a.proxy.Run)
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		mirrors.run(func(ctx context.Context) error { return h.runMirrors(ctx, c.Admin.Address) })
 	}
 
@@ -197,27 +201,27 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 	return inEffect, first
 }
 
-// relievePredecessor reads the ledger while the old process still serves, and then
-// waits for that process's end. It returns false if ctx ended first.
-func (a *app) relievePredecessor(ctx context.Context, adminAddress string) bool {
-	if !a.process.sockets.Succeeds() {
+// takeOverFromPredecessor reads the ledger while the old process is still serving. It then tells the old process to end, and waits until
+// that process has ended. It returns false if ctx ends first.
+func (a *app) takeOverFromPredecessor(ctx context.Context, adminAddress string) bool {
+	if !a.process.sockets.HasPredecessor() {
 		return true
 	}
-	for !slices.ContainsFunc(a.halves, func(h *half) bool { return h.view.Ready() }) {
+	for !slices.ContainsFunc(a.parts, func(h *clusterPart) bool { return h.view.Ready() }) {
 		if !backoff.Sleep(ctx, 5*time.Millisecond) {
 			return false
 		}
 	}
 	a.log.Info("taking over from the running process")
-	a.process.sockets.Relieve(ctx, a.id)
-	// If the admin address has changed, the old record looks like another instance's
-	// until its removal has been read.
+	a.process.sockets.EndPredecessor(ctx, a.id)
+	// If the admin address has changed, the old process's registration in the ledger looks like another instance with the same id. So the
+	// loop waits until this process has read the removal of that registration.
 	gone := time.Now()
-	doubled := func(h *half) bool {
+	seemsDuplicate := func(h *clusterPart) bool {
 		_, read := h.view.SyncedSince(gone)
-		return !read && h.view.Fresh() && h.onlyOne(adminAddress) != nil
+		return !read && h.view.Fresh() && h.checkUniqueID(adminAddress) != nil
 	}
-	for ctx.Err() == nil && slices.ContainsFunc(a.halves, doubled) {
+	for ctx.Err() == nil && slices.ContainsFunc(a.parts, seemsDuplicate) {
 		backoff.Sleep(ctx, 5*time.Millisecond)
 	}
 	return ctx.Err() == nil
@@ -228,15 +232,15 @@ func (a *app) startBase(base *stage, c *config.Config) {
 	if a.admin != nil {
 		base.run(a.admin.Run)
 	}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		base.run(func(ctx context.Context) error {
 			if !h.waitView(ctx) {
 				return nil
 			}
-			if err := h.onlyOne(c.Admin.Address); err != nil {
+			if err := h.checkUniqueID(c.Admin.Address); err != nil {
 				return err
 			}
-			warnNameless(h.log, c, func(mirror string) bool { return h.uncleanElections(mirror, "") })
+			warnMissingID(h.log, c, func(mirror string) bool { return h.uncleanElections(mirror, "") })
 			return h.registrar.Run(ctx)
 		})
 		if h.keeper != nil {
@@ -248,12 +252,12 @@ func (a *app) startBase(base *stage, c *config.Config) {
 		})
 	}
 	base.run(func(ctx context.Context) error {
-		tlsconf.Watch(ctx, lookEvery, a.log, a.tls...)
+		tlsconf.Watch(ctx, filePollInterval, a.log, a.tls...)
 		return nil
 	})
 	if a.users != nil {
 		base.run(func(ctx context.Context) error {
-			a.users.Follow(ctx, lookEvery, a.log)
+			a.users.Follow(ctx, filePollInterval, a.log)
 			return nil
 		})
 	}
@@ -261,53 +265,55 @@ func (a *app) startBase(base *stage, c *config.Config) {
 
 // startWatchers starts the goroutines that wait for the app's readiness, or for a reason to end it.
 func (a *app) startWatchers(watchers *stage) {
-	if a.prover != nil {
-		watchers.run(a.prover.Run)
+	if a.loginChecker != nil {
+		watchers.run(a.loginChecker.Run)
 	}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		h.startMonitor(watchers)
 		watchers.run(h.watchDestination)
 	}
 	watchers.run(func(ctx context.Context) error {
 		if by, ok := a.process.sockets.AwaitSuccessor(ctx); ok {
-			return &relievedError{by}
+			return &handoverError{by}
 		}
 		return nil
 	})
-	if tell := a.process.tellReady; tell != nil {
+	if signal := a.process.signalReady; signal != nil {
 		watchers.run(func(ctx context.Context) error {
-			a.tellReady(ctx, tell)
+			a.signalWhenReady(ctx, signal)
 			return nil
 		})
 	}
 }
 
-// endWork ends mirrors and proxy. Clients that can go to other instances leave one
-// by one. Clients that must wait for the next process are served until the mirrors
-// have ended, and then leave together, so that their pause is short.
+// endWork shuts down the mirrors and the proxy. If the clients can move to other instances, they are disconnected one by one. If they must
+// wait for the next process, they are served until the mirrors have ended, and are then disconnected together, so that their pause is
+// short.
 func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	socks := a.process.sockets
-	alone := a.alone(func(*ledger.Instance) bool { return true })
-	kept := socks.Kept()
-	relief, relieved := errors.AsType[*relievedError](why)
+	alone := a.isAlone(func(*ledger.Instance) bool { return true })
+	kept := socks.KeptBySystemd()
+	handover, handedOver := errors.AsType[*handoverError](why)
 	_, replaced := errors.AsType[*replacedError](why)
-	last := a.alone(func(i *ledger.Instance) bool {
+	last := a.isAlone(func(i *ledger.Instance) bool {
 		site, _ := i.Site()
 		return site == c.Instance.Site
 	})
 
-	// The instances share the partitions to mirror as static members of a consumer group. A member that stays in the group gets
-	// its partitions back at once. An empty group would make it wait for group.initial.rebalance.delay.ms (3 s).
+	// The instances divide the mirrored partitions among themselves as static members of a consumer group. A member that stays in the group
+	// gets its partitions back at once after a restart. If the group became empty, the member would have to wait for
+	// group.initial.rebalance.delay.ms (3 s).
 	var staysInGroup bool
 	switch {
 	case replaced:
 		staysInGroup = true // This process builds the next app, under the same instance id.
-	case relieved:
-		staysInGroup = relief.by == a.id // The new process is the same static member only if it has the same id.
+	case handedOver:
+		staysInGroup = handover.successorID == a.id // The new process is the same static member only if it has the same id.
 	default:
-		staysInGroup = last // If the site has another live instance, this one leaves, so that the other gets its partitions.
+		// If the site has another live instance, this instance leaves the group, so that the other instance gets its partitions.
+		staysInGroup = last
 	}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		if m := h.mirrors.running(); m != nil && staysInGroup {
 			m.Stay() // The running mirrors will end without leaving the group.
 		}
@@ -319,7 +325,7 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	switch {
 	case replaced:
 		a.proxy.Hurry()
-	case socks.Awaited():
+	case socks.HasSuccessor():
 		a.proxy.Hurry()
 		mirrors.end()
 	case alone || kept:
@@ -334,8 +340,8 @@ func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	mirrors.end()
 }
 
-// alone reports whether no other instance that counts is alive.
-func (a *app) alone(counts func(*ledger.Instance) bool) bool {
-	other := func(i *ledger.Instance) bool { return i.ID != a.id && time.Now().Before(i.Lease) && counts(i) }
-	return !slices.ContainsFunc(a.halves, func(h *half) bool { return slices.ContainsFunc(h.view.Instances(), other) })
+// isAlone reports whether this instance is the only live one among the instances for which match returns true.
+func (a *app) isAlone(match func(*ledger.Instance) bool) bool {
+	other := func(i *ledger.Instance) bool { return i.ID != a.id && time.Now().Before(i.Lease) && match(i) }
+	return !slices.ContainsFunc(a.parts, func(h *clusterPart) bool { return slices.ContainsFunc(h.view.Instances(), other) })
 }

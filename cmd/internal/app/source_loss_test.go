@@ -159,10 +159,10 @@ func TestAFailoverKeepsAndNamesDeletedTopics(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLossRigWith(t, "", "168h", "a", "b", "gone")
 		r.remove(r.there, "gone")
-		res := r.command(control.Request{Verb: control.Stop})
+		res := r.command(control.Request{Verb: control.Failover})
 		r.shows("gone", 0, 4)
 		require.False(t, res.Complete)
-		require.Contains(t, res.Partitions[2].Left.Why, "its records are kept here")
+		require.Contains(t, res.Partitions[2].LastFailover.Why, "its records are kept here")
 	})
 }
 
@@ -220,10 +220,10 @@ func TestAFailbackDoesNotHideLostRecords(t *testing.T) {
 		r.empty(r.there, "a", "b")
 		require.Equal(t, "lockstep failover --mirror m --all",
 			r.says("2 partitions with records that the source has lost").Command.String())
-		r.command(control.Request{Verb: control.Stop})
+		r.command(control.Request{Verb: control.Failover})
 		r.says("Failed over")
 		r.call("/v1/commands", control.Request{
-			Verb:      control.Start,
+			Verb:      control.Failback,
 			Selection: control.Selection{Mirror: "m", All: true},
 		}, new(control.Result))
 		r.says("2 partitions with records that the source has lost")
@@ -294,14 +294,14 @@ func TestNoGreenBesideATopicThatIsNotMirrored(t *testing.T) {
 		r.remove(r.there, "t")
 		produce(t, r.src, "t", 9)
 		r.says("Not ready to fail over: 1 topic deleted and created again")
-		r.command(control.Request{Verb: control.Stop, Selection: only})
+		r.command(control.Request{Verb: control.Failover, Selection: only})
 		v := r.says("Not ready to fail over: 1 topic not mirrored, because a failed-over topic has the name")
 		require.Equal(t, "lockstep failback --topic t --discard-local", v.Troubles[0].Command.String())
-		r.command(control.Request{Verb: control.Start, DiscardLocal: true, Selection: only})
+		r.command(control.Request{Verb: control.Failback, DiscardLocal: true, Selection: only})
 		r.shows("t", 0, 9)
 		r.says("Ready to fail over")
 
-		r.command(control.Request{Verb: control.Stop, Selection: only})
+		r.command(control.Request{Verb: control.Failover, Selection: only})
 		r.remove(r.through, "t")
 		r.until(func(c *assert.CollectT) {
 			assert.True(c, slices.ContainsFunc(r.says("").Troubles, func(t verdict.Trouble) bool {

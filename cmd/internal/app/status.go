@@ -6,25 +6,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// partitionStatus is a row of /v1/status.
+// partitionStatus is the state, the offsets and the lag of one mirrored partition, as the admin API returns them in the response to
+// /v1/status.
 type partitionStatus struct {
-	Mirror       string       `json:"mirror"`
-	Topic        string       `json:"topic"`
-	Partition    int32        `json:"partition"`
-	State        ledger.State `json:"state"`
-	Error        string       `json:"error,omitempty"`
-	SourceStart  int64        `json:"source_start"`
-	SourceEnd    int64        `json:"source_end"`
-	Position     int64        `json:"position"`
-	Lag          int64        `json:"lag"` // -1: not known
-	LeaderEpoch  int32        `json:"source_leader_epoch"`
-	Generation   int16        `json:"generation"`
-	Bump         int32        `json:"bump"`
-	MineToMirror bool         `json:"mirrored_by_this_instance"`
+	Mirror                 string       `json:"mirror"`
+	Topic                  string       `json:"topic"`
+	Partition              int32        `json:"partition"`
+	State                  ledger.State `json:"state"`
+	Error                  string       `json:"error,omitempty"`
+	SourceStart            int64        `json:"source_start"`
+	SourceEnd              int64        `json:"source_end"`
+	Position               int64        `json:"position"`
+	Lag                    int64        `json:"lag"` // -1 if unknown
+	LeaderEpoch            int32        `json:"source_leader_epoch"`
+	Generation             int16        `json:"generation"`
+	Bump                   int32        `json:"bump"`
+	MirroredByThisInstance bool         `json:"mirrored_by_this_instance"`
 }
 
 // status returns the body of /v1/status.
-func (h *half) status() any {
+func (h *clusterPart) status() any {
 	parts := h.view.All()
 	rows := make([]partitionStatus, 0, len(parts))
 	for _, p := range parts {
@@ -58,7 +59,7 @@ func (h *half) status() any {
 			r.Position = p.Checkpoint.Position
 		}
 		if t := p.Live.Tail(); t.Known {
-			r.MineToMirror = true
+			r.MirroredByThisInstance = true
 			r.Position = t.Position
 		}
 		if s, ok := p.Live.Status(); ok {
@@ -71,10 +72,10 @@ func (h *half) status() any {
 		r.SourceEnd, r.Lag = h.control.Lag(p)
 		rows = append(rows, r)
 	}
-	topics, left := h.topics()
+	topics, omitted := h.unmirroredTopics()
 	return map[string]any{
-		"topics":          topics, // not mirrored, and why
-		"topics_left_out": left,
+		"topics":          topics, // the topics that are not mirrored, with the reasons
+		"topics_left_out": omitted,
 		"ledger_read_at":  h.view.FreshAt().UTC().Format(time.RFC3339Nano),
 		"partitions":      rows,
 		"broken_entries":  len(h.view.UnreadableEntries()),

@@ -17,40 +17,41 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// newProver makes what tries the users file and the listeners' ports. It reads both ledgers, because either cluster may be lost.
-func (a *app) newProver(c *config.Config) (err error) {
+// newLoginChecker creates the component that tests the logins of the users file and the listeners' ports. The component reads the clients'
+// logins from both clusters' ledgers, because either cluster may be lost.
+func (a *app) newLoginChecker(c *config.Config) (err error) {
 	o := usercheck.Options{Config: c, Users: a.users, Dial: a.process.net.DialContext, Seen: func(now time.Time) []needs.Observations {
 		if !c.TwoWay() || a.users == nil {
 			return nil
 		}
 		seen := []needs.Observations{a.needs.Seen(now)}
-		for _, h := range a.halves {
+		for _, h := range a.parts {
 			for _, t := range neednote.All(h.view, now) {
 				seen = append(seen, t.Logins(now))
 			}
 		}
 		return seen
 	}}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		o.Own[h.cluster().Side()] = h.client
 	}
-	a.prover, err = usercheck.New(o)
-	if a.prover != nil {
-		a.tls = append(a.tls, a.prover.Files...)
+	a.loginChecker, err = usercheck.New(o)
+	if a.loginChecker != nil {
+		a.tls = append(a.tls, a.loginChecker.Files...)
 	}
 	return err
 }
 
-// newMonitor makes what keeps the verdict current.
-func (h *half) newMonitor(c *config.Config) {
-	h.self = &selfCheck{h: h, started: c}
+// newMonitor creates the components that keep the verdict of `lockstep status` up to date.
+func (h *clusterPart) newMonitor(c *config.Config) {
+	h.selfCheck = &selfCheck{h: h, startupConfig: c}
 	h.clients = clientcheck.New(clientcheck.Options{
 		ID:        h.id,
 		Side:      h.cluster().Side(),
 		View:      h.view,
 		Writer:    h.writer,
 		Table:     &h.needs,
-		Prover:    h.prover,
+		Prover:    h.loginChecker,
 		Census:    h.proxy.Census,
 		TryLogins: h.proxy.TryLogins,
 		Logger:    h.log,
@@ -83,14 +84,14 @@ func (h *half) newMonitor(c *config.Config) {
 	h.monitor = m
 }
 
-// startMonitor runs the monitor even without an admin server, because other instances need this one's reports.
-func (h *half) startMonitor(in *stage) {
-	h.self.start(in)
+// startMonitor starts the monitor. The monitor runs even without an admin server, because other instances need this instance's reports.
+func (h *clusterPart) startMonitor(in *stage) {
+	h.selfCheck.start(in)
 	in.run(h.monitor.Run)
 	in.run(h.clients.Run)
 	if set := h.process.setGCPercent; set != nil {
 		in.run(func(ctx context.Context) error {
-			fitHeap(ctx, h.view, set)
+			tuneGC(ctx, h.view, set)
 			return nil
 		})
 	}

@@ -18,34 +18,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// selfCheck finds what is wrong with this instance although it mirrors well. Such a fault would otherwise show only at
-// the next start or at the failover.
+// selfCheck periodically checks this instance for faults that don't disturb mirroring now, such as a broken configuration file or a broker
+// without a listener port. Such a fault would otherwise show only at the next restart or at a failover.
 type selfCheck struct {
-	h       *half
-	started *config.Config
+	h             *clusterPart
+	startupConfig *config.Config
 
-	file, ports atomic.Pointer[verdict.Trouble] // nil: all is well
+	file, ports atomic.Pointer[verdict.Trouble] // nil if the check has found no fault
 }
 
 const (
-	// filesEvery is how often the files that an unchanged configuration names are loaded.
-	filesEvery = 30 * time.Second
-	// brokersEvery is how often the destination is asked for its brokers and the ledger's configs.
-	brokersEvery = 5 * time.Second
+	// filesCheckInterval is how often the secrets and certificates that the configuration refers to are loaded, while the configuration
+	// file itself is unchanged.
+	filesCheckInterval = 30 * time.Second
+	// brokersCheckInterval is how often the list of brokers and the ledger topic's configs are requested from the destination.
+	brokersCheckInterval = 5 * time.Second
 )
 
 func (s *selfCheck) start(in *stage) {
 	if r := s.h.process.reload; r != nil {
 		in.run(func(ctx context.Context) error {
-			s.followFile(ctx, r)
+			s.watchConfigFile(ctx, r)
 			return nil
 		})
 	}
 	in.run(func(ctx context.Context) error {
 		for s.h.waitView(ctx) {
-			s.h.tendPolicy(ctx)
+			s.h.repairLedgerConfig(ctx)
 			s.checkPorts(ctx)
-			if !backoff.Sleep(ctx, brokersEvery) {
+			if !backoff.Sleep(ctx, brokersCheckInterval) {
 				break
 			}
 		}
@@ -65,7 +66,8 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 	return out
 }
 
-// brokenTLS names TLS files that the instance could not take. It knows more than judgeFile, such as that no client gets in.
+// brokenTLS returns a report on TLS files that the instance could not load, or nil. The report is more detailed than that of
+// checkConfigFile: it can say, for example, that no client can connect.
 func (s *selfCheck) brokenTLS() *verdict.Trouble {
 	for _, files := range slices.Concat(s.h.tls, s.h.mirrors.tlsFiles()) {
 		err := files.LoadError()
@@ -79,40 +81,41 @@ func (s *selfCheck) brokenTLS() *verdict.Trouble {
 	return nil
 }
 
-// followFile keeps checking whether the instance could start again with its configuration file, which it calls judging the
-// file. It does so only when two reads in a row agree, because the file may be half written.
-func (s *selfCheck) followFile(ctx context.Context, r *Reload) {
-	var last, judged []byte
+// watchConfigFile keeps checking whether the instance could restart with its configuration file. It checks the file only when two reads in
+// a row agree, because the file may be half written.
+func (s *selfCheck) watchConfigFile(ctx context.Context, r *Reload) {
+	var last, checked []byte
 	var due time.Time
-	for backoff.Sleep(ctx, lookEvery) {
-		now, _ := config.ReadFile(r.Path) // config.Load names the error
-		if bytes.Equal(now, last) && s.needsJudging(now, judged, due) {
-			judged = now
-			due = time.Now().Add(filesEvery)
-			s.note(s.judgeFile(r.Path))
+	for backoff.Sleep(ctx, filePollInterval) {
+		now, _ := config.ReadFile(r.Path) // A read error is reported later, by config.Load.
+		if bytes.Equal(now, last) && s.needsCheck(now, checked, due) {
+			checked = now
+			due = time.Now().Add(filesCheckInterval)
+			s.setFileTrouble(s.checkConfigFile(r.Path))
 		}
 		last = now
 	}
 }
 
-// needsJudging reports whether there is a reason to judge the file again. now is its content, and judged was its content the
-// last time. due is when the files that it names are to be loaded again.
-func (s *selfCheck) needsJudging(now, judged []byte, due time.Time) bool {
+// needsCheck reports whether the configuration file must be checked again. now is the file's current content, and checked is its content at
+// the last check. due is when the secrets and certificates that the file refers to must be loaded again.
+func (s *selfCheck) needsCheck(now, checked []byte, due time.Time) bool {
 	switch {
-	case !bytes.Equal(now, judged):
+	case !bytes.Equal(now, checked):
 		return true // The file has changed.
 	case time.Now().After(due):
 		return true // A secret or a certificate that the file names may have changed.
 	case s.file.Load() != nil:
-		return true // The last fault may have been mended outside the file, and its report should then end at once.
-	case s.h.refused.Load() != nil:
-		return true // The newest reload was refused, which must be reported although the file is the same.
+		return true // The last fault may have been corrected outside the file, and should then disappear from the status at once.
+	case s.h.reloadErr.Load() != nil:
+		return true // The latest reload was rejected. The rejection must be reported although the file is unchanged.
 	}
 	return false
 }
 
-// note also logs a fault that blocks, because an instance without a usable admin token can tell it in no other way.
-func (s *selfCheck) note(t *verdict.Trouble) {
+// setFileTrouble stores the result of checking the configuration file. It also logs a new blocking fault, because the log is the only way
+// to report the fault if the instance's admin token is unusable.
+func (s *selfCheck) setFileTrouble(t *verdict.Trouble) {
 	was := s.file.Swap(t)
 	if t == nil || !t.Blocks || s.h != s.h.destination() {
 		return
@@ -122,7 +125,7 @@ func (s *selfCheck) note(t *verdict.Trouble) {
 	}
 }
 
-func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
+func (s *selfCheck) checkConfigFile(path string) *verdict.Trouble {
 	if abs, err := filepath.Abs(path); err == nil {
 		path = abs
 	}
@@ -138,16 +141,16 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 		t.Cause = err.Error()
 		return t
 	}
-	t.Cause = s.unloadable(next)
+	t.Cause = s.findUnloadableFile(next)
 	if t.Cause != "" {
 		return t
 	}
-	if err := s.h.refused.Load(); err != nil {
+	if err := s.h.reloadErr.Load(); err != nil {
 		t.Cause = "the reload was refused: " + (*err).Error()
 		t.Remedy = "It goes on with its earlier settings. Mend the cause, and send it SIGHUP."
 		return t
 	}
-	if keys := slices.DeleteFunc(config.Changes(s.started, next), config.Reloadable); len(keys) > 0 {
+	if keys := slices.DeleteFunc(config.Changes(s.startupConfig, next), config.Reloadable); len(keys) > 0 {
 		t.Blocks = false
 		t.Title = "in need of a restart"
 		t.Cause = "these keys of its file can't be changed while it runs: " + strings.Join(keys, ", ")
@@ -157,12 +160,13 @@ func (s *selfCheck) judgeFile(path string) *verdict.Trouble {
 	return nil
 }
 
-// unloadable names a secret or a certificate without which a start would fail.
-func (s *selfCheck) unloadable(c *config.Config) string {
+// findUnloadableFile describes a secret or certificate of c that can't be loaded, so that a restart would fail. It returns "" if there is
+// none.
+func (s *selfCheck) findUnloadableFile(c *config.Config) string {
 	for _, f := range check.Offline(c) {
 		switch {
 		case f.What != "files":
-		case f.Where == "users_file" && s.h.users.Broken() != nil: // that has a finding of its own, on every instance
+		case f.Where == "users_file" && s.h.users.Broken() != nil: // Every instance already reports a broken users file separately.
 		default:
 			return f.Where + ": " + f.Detail
 		}
@@ -174,9 +178,9 @@ func (s *selfCheck) unloadable(c *config.Config) string {
 func (s *selfCheck) checkPorts(ctx context.Context) {
 	md, err := s.h.metadata(ctx, s.h.view.Name())
 	if err != nil {
-		return // the verdict names a destination that is away
+		return // The verdict already reports an unreachable destination.
 	}
-	for i, l := range s.started.Listeners {
+	for i, l := range s.startupConfig.Listeners {
 		for _, b := range md.Brokers {
 			if _, ok := l.BrokerPorts.Port(b.NodeID); !ok && l.SNI == (config.SNI{}) {
 				s.ports.Store(&verdict.Trouble{

@@ -24,18 +24,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// newSwitch makes all that moves clients between the clusters.
+// newSwitch creates all components that move clients between the clusters.
 func (a *app) newSwitch(c *config.Config) {
 	pair := &switchover.ClusterPair{ID: a.id, Site: c.Instance.Site, Names: c.ClusterNames()}
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		pair.Halves[h.cluster()] = &switchover.ClusterPart{
 			ClusterPair: pair,
 			Cluster:     h.cluster(),
 			View:        h.view,
-			Writer:      h.urgent,
+			Writer:      h.urgentWriter,
 			Control:     h.control,
 			Logger:      h.log,
-			Drain:       h.drain(h.config(c)),
+			Drain:       h.drainFunc(h.config(c)),
 			Copier: func() switchover.Copier {
 				return h.mirrors.manager()
 			},
@@ -43,22 +43,22 @@ func (a *app) newSwitch(c *config.Config) {
 			ProgressSince: h.monitor.ProgressSince,
 			Client:        h.client,
 			Dialer:        newDialer(c, h.process.net, h.sec, nil),
-			Sole:          func() error { return h.onlyOne(c.Admin.Address) },
+			Sole:          func() error { return h.checkUniqueID(c.Admin.Address) },
 		}
 	}
 	second := a.destination()
 	fronts := map[string]switchover.Front{}
 	for _, m := range second.config(c).Mirrors {
 		if f := a.proxy.Front(m.Name); f != nil {
-			f.UseLedger(second.urgent)
+			f.UseLedger(second.urgentWriter)
 			fronts[m.Name] = switchedFront{f}
-			a.switched = append(a.switched, f)
+			a.proxyFronts = append(a.proxyFronts, f)
 		}
 		if c.HasClusterNames() {
 			pair.Whole = m.Name
 		}
 	}
-	halves := routing.New(pair, routing.Options{
+	services := routing.New(pair, routing.Options{
 		Fronts: fronts, Uses: a.proxy.Uses(),
 		Adopted: &a.adopted, Split: func(s *waves.Selection) map[string]switchover.Front {
 			fronts := map[string]switchover.Front{}
@@ -68,16 +68,17 @@ func (a *app) newSwitch(c *config.Config) {
 			return fronts
 		},
 	})
-	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":") // systemd's name, which may hold a list
-	a.attempts = attempt.New(halves, front.Options{
+	// systemd sets this variable, which may contain a list of directories.
+	dir, _, _ := strings.Cut(os.Getenv("STATE_DIRECTORY"), ":")
+	a.attempts = attempt.New(services, front.Options{
 		Logger: a.log, Dir: dir, StayRegistered: second.registrar.KeepRegistered, WatchWrites: a.proxy.WatchWrites, Passed: a.proxy.Passed,
 	})
 	a.fronts = a.attempts.Fronts
 	a.reg.MustRegister(a.attempts)
-	for _, h := range a.halves {
-		h.waves = halves[h.cluster()]
-		a.closes = append(a.closes, func() { h.waves.SetMirrors(nil) })
-		h.waves.SetMirrors(h.mirrors.now.switchable)
+	for _, h := range a.parts {
+		h.waves = services[h.cluster()]
+		a.closers = append(a.closers, func() { h.waves.SetMirrors(nil) })
+		h.waves.SetMirrors(h.mirrors.current.switchable)
 		if c.TwoWay() {
 			h.monitor.JoinSites(monitor.TwoSites{
 				Other:     h.other().monitor,
@@ -89,9 +90,12 @@ func (a *app) newSwitch(c *config.Config) {
 	}
 }
 
-// cluster returns the half's place. A single one is the second.
-func (h *half) cluster() sites.Cluster { return sites.Cluster(h.index + 2 - len(h.halves)) }
+// cluster returns whether h's cluster is the first or the second cluster of the installation. If there is only one destination, that
+// destination is the second cluster.
+func (h *clusterPart) cluster() sites.Cluster { return sites.Cluster(h.index + 2 - len(h.parts)) }
 
+// switchedFront is an adapter that gives a front of the proxy the interface [switchover.Front], through which a switch controls the front
+// and gets statistics about its clients.
 type switchedFront struct{ *proxy.Front }
 
 func (f switchedFront) Clients() switchover.ClientStats {
@@ -104,8 +108,8 @@ func (f switchedFront) Clients() switchover.ClientStats {
 	}
 }
 
-// switchable describes a mirror for its switch.
-func (h *half) switchable(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *switchover.Mirror {
+// newSwitchMirror returns the description of a mirror that a switch needs: its clusters, its topics and groups, and the checks to run.
+func (h *clusterPart) newSwitchMirror(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *switchover.Mirror {
 	out := &switchover.Mirror{
 		Clusters: switchover.Clusters{
 			Mirror:         m.Name,

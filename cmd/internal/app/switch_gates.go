@@ -11,11 +11,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// switchGates says whether clients can move from a mirror's source to this destination. running is the configuration
-// in effect.
-func (h *half) switchGates(ctx context.Context, running *config.Config, c switchover.Clusters) []switchover.Gate {
+// switchGates runs the checks before a switch, which show whether clients can move from a mirror's source to h's cluster. running is the
+// configuration in effect.
+func (h *clusterPart) switchGates(ctx context.Context, running *config.Config, c switchover.Clusters) []switchover.Gate {
 	if m := running.MirrorNamed(c.Mirror); m != nil {
-		topics, _ := h.topics()
+		topics, _ := h.unmirroredTopics()
 		all := gates.Run(ctx, gates.Options{
 			Orphan: func(topic string) *deletenote.Deletion { return deletenote.Orphan(h.view, topic) },
 			Comparer: parity.Clusters{
@@ -24,7 +24,7 @@ func (h *half) switchGates(ctx context.Context, running *config.Config, c switch
 			},
 			Unfenced: h.view.ClientLocation(c.Mirror).Unfenced,
 			Seats:    seatnote.Reader{View: h.view}, TwoSites: running.TwoWay(), Clients: h.clients,
-			Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.acls, Groups: h.groups, Topics: topics,
+			Clusters: c, Config: m, Listeners: running.Listeners, Ledger: h.view, ACLs: h.aclDiff, Groups: h.groupOffsets, Topics: topics,
 		})
 		if m.SameOffsets.Enabled {
 			all = append(all, gates.SameOffsets(h.view, m.Name))

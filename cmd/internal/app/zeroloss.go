@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
 )
 
-// newKeeper makes what protects the clients of the other half's cluster, whose records this half copies. Only an
-// installation at two sites has one.
-func (h *half) newKeeper(c *config.Config) {
+// newKeeper creates the keeper, the component that provides zero loss to the clients of the other cluster, whose records h copies. Only an
+// installation at two sites has a keeper.
+func (h *clusterPart) newKeeper(c *config.Config) {
 	if !c.TwoWay() {
 		return
 	}
@@ -30,7 +30,7 @@ func (h *half) newKeeper(c *config.Config) {
 		States:            func(yield func(sites.States) bool) { h.fronts.EachStates(yield) },
 		Source:            from.view,
 		Destination:       h.view,
-		Writer:            from.urgent,
+		Writer:            from.urgentWriter,
 		Client:            from.client,
 		GroupsCopiedUntil: func() time.Time { return h.monitor.GroupsSyncedUntil() },
 		DestinationClient: h.client,
@@ -40,44 +40,44 @@ func (h *half) newKeeper(c *config.Config) {
 		Logger:            h.log,
 	})
 	front.Protect(cluster.Side(), h.keeper)
-	h.setTerms(c)
+	h.configureKeeper(c)
 }
 
-// setTerms hands the keeper the half's configuration.
-func (h *half) setTerms(c *config.Config) {
+// configureKeeper passes the zero_loss settings of c to the keeper.
+func (h *clusterPart) configureKeeper(c *config.Config) {
 	if h.keeper == nil {
 		return
 	}
 	m := &c.Mirrors[0]
-	terms := zeroloss.Settings{
+	settings := zeroloss.Settings{
 		Topics: m.ZeroLoss.ProtectedTopics(), Include: m.Topics.Include, Exclude: m.Topics.Exclude,
 		GoOn: m.ZeroLoss.WithoutStandby == config.WithoutStandbyGoOn, Transactions: m.ZeroLoss.Transactions,
 	}
-	h.keeper.SetSettings(terms, m.Fingerprint())
+	h.keeper.SetSettings(settings, m.Fingerprint())
 }
 
-// protect connects mirrors that don't run yet with the keeper.
-func (h *half) protect(set *mirrors) {
+// attachKeeper connects a set of mirrors to the zero-loss keeper. The mirrors must not be running yet.
+func (h *clusterPart) attachKeeper(set *mirrorSet) {
 	if h.keeper != nil && set.manager != nil {
 		set.manager.Protect(h.keeper.Journal(), h.keeper.Protects, h.keeper)
 	}
 }
 
-// ownFindings returns the troubles that only this instance can see.
-func (h *half) ownFindings() verdict.Findings {
+// ownFindings returns the problems that only this instance can detect.
+func (h *clusterPart) ownFindings() verdict.Findings {
 	var dropped verdict.Findings
 	count, last := h.proxy.DroppedCommits(h.cluster().Side())
 	dropped.AddDroppedCommits(count, last, time.Now())
 	if h.keeper == nil {
-		return slices.Concat(h.self.findings(), h.clients.FindingsWithoutFront(), dropped)
+		return slices.Concat(h.selfCheck.findings(), h.clients.FindingsWithoutFront(), dropped)
 	}
-	return slices.Concat(h.self.findings(), h.keeper.Stalls(), dropped)
+	return slices.Concat(h.selfCheck.findings(), h.keeper.Stalls(), dropped)
 }
 
-// lift is for both halves, because the clients may be on either cluster.
+// lift passes a request to lift the hold to the zero-loss keepers of both clusters, because the clients may be on either cluster.
 func (a *app) lift(ctx context.Context, r keeper.LiftRequest) (*keeper.LiftReport, error) {
 	var keepers []*keeper.Keeper
-	for _, h := range a.halves {
+	for _, h := range a.parts {
 		if h.keeper != nil {
 			keepers = append(keepers, h.keeper)
 		}

@@ -32,7 +32,7 @@ while acls.enabled is false.
 			if err != nil {
 				return err
 			}
-			var got control.ACLs
+			var got control.ACLDiff
 			if err := c.Get(cmd.Context(), "/v1/acls", url.Values{"mirror": {mirror}}, &got); err != nil {
 				return err
 			}
@@ -53,7 +53,7 @@ while acls.enabled is false.
 				result = "The destination has the ACLs that the mirror selects"
 			}
 			a := newAnswer(cmd, "%s: %d to add, %d to remove, %d held back, %d in step.",
-				result, len(got.Add), len(got.Remove), len(got.HeldBack), got.InStep)
+				result, len(got.Add), len(got.Remove), len(got.HeldBack), got.InSync)
 			a.table(table.Row{"", "rule"}, rows, 2)
 			switch {
 			case !got.Enabled:

@@ -65,8 +65,8 @@ func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
 	c, err := t.connect(cmd)
 	s := sittingOf(cmd.Context())
 	if err == nil {
-		c.About(cmp.Or(s.cluster, s.way.To), s.mirror, &s.way)
-		c.AboutTopic(s.topic)
+		c.SetTarget(cmp.Or(s.cluster, s.way.To), s.mirror, &s.way)
+		c.SetTopic(s.topic)
 	}
 	return c, err
 }

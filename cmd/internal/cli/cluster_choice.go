@@ -176,11 +176,11 @@ func sourceOptions(ctx context.Context, c *config.Config, m *config.Mirror) ([]k
 	return opts, err
 }
 
-// lookWait bounds the first read of a ledger for [app.Look]. The cluster may be lost.
+// lookWait bounds the first read of a ledger for [app.EmbedProxy]. The cluster may be lost.
 const lookWait = 30 * time.Second
 
 func look(ctx context.Context, d config.Destination) ([]kgo.Opt, error) {
-	opts, end, err := app.Look(ctx, d, lookWait)
+	opts, end, err := app.EmbedProxy(ctx, d, lookWait)
 	s := sittingOf(ctx)
 	if err == nil {
 		s.ends = append(s.ends, end)

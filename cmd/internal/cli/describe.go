@@ -63,10 +63,10 @@ to read on the destination. The age is the time since the offset was last in ste
 				return &usageError{errors.New("--group and --group-regex go with --groups")}
 			}
 			var got struct {
-				Partitions []control.Partition `json:"partitions"`
-				Topics     []control.Topic     `json:"topics"` // not mirrored, and why
-				LeftOut    int                 `json:"left_out,omitempty"`
-				Warnings   []control.Warning   `json:"warnings,omitempty"`
+				Partitions []control.Partition       `json:"partitions"`
+				Topics     []control.UnmirroredTopic `json:"topics"` // not mirrored, and why
+				LeftOut    int                       `json:"left_out,omitempty"`
+				Warnings   []control.Warning         `json:"warnings,omitempty"`
 			}
 			if err := c.Get(cmd.Context(), "/v1/topics", q, &got); err != nil {
 				return err
@@ -154,7 +154,7 @@ func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 
 // addTopics adds the topics that are not mirrored. Those that are excluded are no trouble, so they are only added if
 // they were asked for.
-func addTopics(a *answer, ts []control.Topic, unlisted int, asked bool) {
+func addTopics(a *answer, ts []control.UnmirroredTopic, unlisted int, asked bool) {
 	var rows []table.Row
 	var failed, excluded alike
 	for _, t := range ts {
@@ -215,7 +215,7 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 		// Partitions with one cause share an entry, so it leaves out what differs only by count or topic.
 		p.Retries = 0
 		if p.Error != "" {
-			p.Cut = nil
+			p.Truncation = nil
 		}
 		remarks.add(nameOf(p), a.commands.Keep(notesWith(p, problem.Run("diverged list"))))
 	}
@@ -278,12 +278,12 @@ func notesWith(p control.Partition, showCut problem.Command) problem.Text {
 	if len(p.WaitingFor) > 0 {
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
-	if c := p.Cut; c != nil && c.End > max(c.From, c.Same) {
+	if c := p.Truncation; c != nil && c.End > max(c.From, c.Same) {
 		out = append(out, commands.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showCut))
 	}
 	if isLate(p) {
 		out = append(out, commands.Sprintf("the source has %s beyond the failover: %s",
-			plural.Of(p.Late.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
+			plural.Of(p.Diverged.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
 	}
 	if p.Detach == ledger.Detached {
 		out = append(out, "detached: clients use the brokers")
@@ -291,11 +291,11 @@ func notesWith(p control.Partition, showCut problem.Command) problem.Text {
 		out = append(out, commands.Sprintf("%s: if that was interrupted, run %s again, or with --undo",
 			p.Detach, problem.Run("detach --topic", p.Topic)))
 	}
-	if p.Lacks {
+	if p.MayLackValues {
 		out = append(out, "values of keys may be missing until it has been mirrored once more, which a failback does")
 	}
-	if p.Held != nil {
-		out = append(out, heldNotes(p.Held))
+	if p.TxnStall != nil {
+		out = append(out, heldNotes(p.TxnStall))
 	}
 	if p.Retries > 0 {
 		out = append(out, fmt.Sprintf("tried again %s", plural.Of(p.Retries, "time")))
@@ -311,7 +311,7 @@ func notesWith(p control.Partition, showCut problem.Command) problem.Text {
 	return problem.Text{Words: strings.Join(out, "; "), Commands: commands}
 }
 
-func isLate(p control.Partition) bool { return p.Late != nil && p.Late.Offsets > 0 }
+func isLate(p control.Partition) bool { return p.Diverged != nil && p.Diverged.Offsets > 0 }
 
 func lagOf(p control.Partition) string {
 	if p.LagUnknown {

@@ -132,12 +132,12 @@ func sourcesAway(cmd *cobra.Command, c *admin.Client, name string) (warnings []s
 		return nil, err
 	}
 	for i := range got.Mirrors {
-		if m := &got.Mirrors[i]; m.SourceAway != nil && (name == "" || name == m.Name) {
+		if m := &got.Mirrors[i]; m.SourceUnreachableSince != nil && (name == "" || name == m.Name) {
 			warnings = append(warnings,
 				fmt.Sprintf("The source of mirror %s has been unreachable since %s. Groups that this instance had not read by then are not "+
 					"counted. Their earlier offsets are still committed here: "+
 					"`kafka-consumer-groups.sh --bootstrap-server LOCKSTEP --describe --all-groups` shows them",
-					m.Name, utc(*m.SourceAway)))
+					m.Name, utc(*m.SourceUnreachableSince)))
 		}
 	}
 	return warnings, nil

@@ -17,7 +17,7 @@ func startCommand() *cobra.Command {
 		done:    "Mirroring again: Lockstep copies %s from the source, which goes on taking the clients' writes. The copy is read-only.",
 		details: addCut,
 	}
-	cmd := v.command(control.Start, "Mirror from the source again, and cut what it lacks",
+	cmd := v.command(control.Failback, "Mirror from the source again, and cut what it lacks",
 		`Make this cluster follow its source again. Run it on the side that is to follow, not on the side where clients write.
 
 From then on, Lockstep refuses clients' writes to the selected partitions, which must be STOPPED. It keeps the records that
@@ -47,12 +47,12 @@ that mirror already or are PAUSED.`)
 // addCut adds what a failback has cut.
 func addCut(a *answer, r *control.Result) {
 	var all []table.Row
-	var cuts []control.Cut
+	var cuts []control.Truncation
 	var offsets int64
 	untold := 0
 	for _, o := range r.Partitions {
 		row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome, "-", "-"}
-		switch c := o.Cut; {
+		switch c := o.Truncation; {
 		case o.Outcome != control.OutcomeDone:
 		case c == nil:
 			untold++
@@ -60,7 +60,7 @@ func addCut(a *answer, r *control.Result) {
 			row[5] = num(c.From)
 			row[6] = num(c.End - c.From)
 			offsets = offsets + c.End - c.From
-			cuts = append(cuts, control.Cut{Topic: o.Topic, Partition: o.Partition.Partition, From: c.From, Offsets: c.End - c.From})
+			cuts = append(cuts, control.Truncation{Topic: o.Topic, Partition: o.Partition.Partition, From: c.From, Offsets: c.End - c.From})
 		default:
 			row[6] = "0"
 		}
@@ -90,8 +90,8 @@ func addCut(a *answer, r *control.Result) {
 }
 
 // addCuts adds a table with the largest cuts first.
-func addCuts(a *answer, cuts []control.Cut) {
-	slices.SortStableFunc(cuts, func(a, b control.Cut) int { return cmp.Compare(b.Offsets, a.Offsets) })
+func addCuts(a *answer, cuts []control.Truncation) {
+	slices.SortStableFunc(cuts, func(a, b control.Truncation) int { return cmp.Compare(b.Offsets, a.Offsets) })
 	var rows []table.Row
 	for _, c := range cuts {
 		rows = append(rows, table.Row{c.Topic, c.Partition, num(c.From), num(c.Offsets)})

@@ -21,7 +21,7 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 		return false, err
 	}
 	var p control.Preview
-	query := url.Values{"verb": {string(control.Start)}, "mirror": {sel.Mirror}, "topic": sel.Topics, "regex": {sel.Regex}}
+	query := url.Values{"verb": {string(control.Failback)}, "mirror": {sel.Mirror}, "topic": sel.Topics, "regex": {sel.Regex}}
 	err = c.Get(cmd.Context(), "/v1/preview", query, &p)
 	refusal, _ := errors.AsType[*control.Error](err)
 	notUnderstood := refusal != nil && (refusal.Kind == control.BadRequest || refusal.Kind == control.NotFound)
@@ -34,7 +34,7 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 		return false, err
 	case v.json:
 		return false, printJSON(cmd.OutOrStdout(), p)
-	case !dryRun && len(p.Cuts) == 0:
+	case !dryRun && len(p.Truncations) == 0:
 		return true, nil
 	}
 	if err := printStartPreview(cmd, &p); err != nil || dryRun {
@@ -48,12 +48,12 @@ func printStartPreview(cmd *cobra.Command, p *control.Preview) error {
 	a := newAnswer(cmd, "")
 	a.commands.Add(p.Commands...)
 	for i, effect := range p.Effects {
-		if p.Elsewhere != nil && i == len(p.Effects)-1 {
+		if p.SourceCommand != nil && i == len(p.Effects)-1 {
 			effect = "  $ " + effect // it is for the other side, so this side's flags must not be added
 		}
 		a.say("%s", effect)
 		if i == 0 {
-			addCuts(a, p.Cuts)
+			addCuts(a, p.Truncations)
 		}
 	}
 	return a.print()

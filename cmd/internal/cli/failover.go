@@ -19,7 +19,7 @@ func stopCommand() *cobra.Command {
 	v.details = func(a *answer, r *control.Result) { addLeft(a, v.sel.Selection, r) }
 	p := &stopProgress{named: map[string]bool{}}
 	v.progress = func(cmd *cobra.Command, r *control.Result) { p.print(cmd, v.req, r) }
-	cmd := v.command(control.Stop, "End mirroring and let clients write here",
+	cmd := v.command(control.Failover, "End mirroring and let clients write here",
 		`End mirroring and let clients write here. It moves no client: lockstep switch does both. Offsets and leader epochs go on where the source's ended, and the partitions
 are STOPPED afterwards.
 
@@ -53,7 +53,7 @@ const (
 
 func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control.Result) {
 	w := cmd.ErrOrStderr()
-	if r.StopReport == nil { // an older release
+	if r.FailoverReport == nil { // an older release
 		return
 	}
 	done := 0

@@ -24,9 +24,9 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 	for _, o := range r.Partitions {
 		row := leftRow(o)
 		all = append(all, row)
-		if o.Left != nil && o.Outcome == control.OutcomeDone {
+		if o.LastFailover != nil && o.Outcome == control.OutcomeDone {
 			remarks.add(nameOf(o.Partition), leftNotes(o.Partition))
-			if o.Report().Missing > 0 {
+			if o.CheckCompleteness().Missing > 0 {
 				lacking = append(lacking, columns(row, []int{1, 2, 4, 7, 9}))
 			}
 		}
@@ -40,7 +40,7 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 		a.table(columns(header, []int{1, 2, 4, 7, 9}), lacking)
 	}
 	a.listAlike(markWarning, remarks)
-	if sum := sumUp(r); r.Over() && sum.partitions > 0 {
+	if sum := sumUp(r); r.IsFinal() && sum.partitions > 0 {
 		sum.addDetails(a, sel)
 		if r.Groups != nil {
 			a.say("%s", groupsStanding(r.Groups))
@@ -51,8 +51,8 @@ func addLeft(a *answer, sel control.Selection, r *control.Result) {
 
 func leftRow(o control.Outcome) table.Row {
 	row := table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State}
-	l := o.Left
-	rep := o.Report()
+	l := o.LastFailover
+	rep := o.CheckCompleteness()
 	if l == nil || o.Outcome != control.OutcomeDone {
 		return append(row, "-", "-", "-", "-", "-", "-")
 	}
@@ -62,8 +62,8 @@ func leftRow(o control.Outcome) table.Row {
 	if rep.SourceEnd >= 0 {
 		end = num(rep.SourceEnd)
 	}
-	if !rep.Heard.IsZero() {
-		heard = withoutToday(utc(rep.Heard))
+	if !rep.AsOf.IsZero() {
+		heard = withoutToday(utc(rep.AsOf))
 	}
 	switch {
 	case rep.Complete:
@@ -89,20 +89,20 @@ func leftNotes(p control.Partition) string {
 			out = append(out, text)
 		}
 	}
-	l := p.Left
+	l := p.LastFailover
 	for _, t := range l.Open {
 		txns = append(txns, fmt.Sprintf("producer id %d from offset %d", t.Producer, t.First))
 	}
 	add(len(txns) > 0, "open transactions were left out: "+someOf(txns))
 	add(l.Part, "the last transactions may be here only in part")
 	add(l.Trimmed, "old records of the topic were deleted here")
-	add(p.Lacks, "values of keys may be missing")
+	add(p.MayLackValues, "values of keys may be missing")
 	return strings.Join(out, "; ")
 }
 
 // stopSum adds up the partitions of a stop that is over.
 type stopSum struct {
-	*control.StopReport
+	*control.FailoverReport
 	failed     []string // partitions
 	groups     *control.GroupReport
 	mirror     string // of the first partition
@@ -119,11 +119,11 @@ type stopSum struct {
 
 func sumUp(r *control.Result) stopSum {
 	s := stopSum{
-		StopReport: cmp.Or(r.StopReport, &control.StopReport{}),
-		groups:     r.Groups,
-		reasons:    map[string][]string{},
-		txns:       map[int64]bool{},
-		commands:   suggested{},
+		FailoverReport: cmp.Or(r.FailoverReport, &control.FailoverReport{}),
+		groups:         r.Groups,
+		reasons:        map[string][]string{},
+		txns:           map[int64]bool{},
+		commands:       suggested{},
 	}
 	count := func(n *int, when bool) {
 		if when {
@@ -137,10 +137,10 @@ func sumUp(r *control.Result) stopSum {
 			continue
 		}
 		s.partitions++
-		rep := o.Report()
+		rep := o.CheckCompleteness()
 		s.missing += max(rep.Missing, 0)
-		count(&s.lacking, o.Lacks)
-		if l := o.Left; l != nil {
+		count(&s.lacking, o.MayLackValues)
+		if l := o.LastFailover; l != nil {
 			why := s.commands.Keep(aboutFailure(l.Why, o.Mirror, o.Topic))
 			if why != "" {
 				s.reasons[why] = append(s.reasons[why], nameOf(o.Partition))
@@ -153,16 +153,16 @@ func sumUp(r *control.Result) stopSum {
 			count(&s.doubtful, l.Asked && l.Why != "" && rep.Missing == 0)
 		}
 		switch {
-		case rep.Heard.IsZero() && rep.Asked: // the source has said what is missing
+		case rep.AsOf.IsZero() && rep.SourceResponded: // the source has said what is missing
 			continue
-		case rep.Heard.IsZero():
+		case rep.AsOf.IsZero():
 			s.unheard++
 			continue
-		case !rep.Asked:
+		case !rep.SourceResponded:
 			s.unasked++
-			s.heardUnasked = earlier(s.heardUnasked, rep.Heard)
+			s.heardUnasked = earlier(s.heardUnasked, rep.AsOf)
 		}
-		s.heard = earlier(s.heard, rep.Heard)
+		s.heard = earlier(s.heard, rep.AsOf)
 	}
 	return s
 }
@@ -221,7 +221,7 @@ func (s stopSum) verdict() string {
 	g := s.groups
 	// Some groups' committed offsets here differ from those on the source, or could not be compared. "Nothing is missing" would
 	// hide that their consumers may read records again.
-	groupsInDoubt := g != nil && (g.NotInStep > 0 || g.Unknown > 0)
+	groupsInDoubt := g != nil && (g.NotInSync > 0 || g.Unknown > 0)
 	switch {
 	case s.partitions == 0:
 		return ""

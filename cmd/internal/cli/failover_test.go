@@ -18,25 +18,25 @@ import (
 func TestLeftBehind(t *testing.T) {
 	for want, change := range map[string]func(*control.Partition){
 		"Nothing is missing: the source was asked at 2023-11-14T22:13:20Z": func(*control.Partition) {},
-		"Not here: at least 2 offsets of the source.":                      func(p *control.Partition) { p.Left.SourceEnd = 9 },
+		"Not here: at least 2 offsets of the source.":                      func(p *control.Partition) { p.LastFailover.SourceEnd = 9 },
 		"Not here: at least 5 offsets of the source.": func(p *control.Partition) {
-			p.Late = &latenote.Count{Offsets: 5}
+			p.Diverged = &latenote.Count{Offsets: 5}
 		},
-		"Not here: old records that the destination's retention has deleted": func(p *control.Partition) { p.Left.Trimmed = true },
+		"Not here: old records that the destination's retention has deleted": func(p *control.Partition) { p.LastFailover.Trimmed = true },
 		"Not here: 1 open transaction.": func(p *control.Partition) {
-			p.Left.Open = []epoch.Txn{{}}
+			p.LastFailover.Open = []epoch.Txn{{}}
 		},
-		"This may be missing: what the source acknowledged after 2023-11-14T22:13:20Z": func(p *control.Partition) { p.Left.Asked = false },
-		"This may be missing: parts of the last transactions in 1 partition.":          func(p *control.Partition) { p.Left.Part = true },
-		"This may be missing: values of keys in 1 compacted partition.":                func(p *control.Partition) { p.Lacks = true },
-		"This may be missing: records of 1 partition that could not be compared":       func(p *control.Partition) { p.Left.Why = "FAILED" },
-		"This may be missing: the newest records of 1 partition,":                      func(p *control.Partition) { p.Left = nil },
+		"This may be missing: what the source acknowledged after 2023-11-14T22:13:20Z": func(p *control.Partition) { p.LastFailover.Asked = false },
+		"This may be missing: parts of the last transactions in 1 partition.":          func(p *control.Partition) { p.LastFailover.Part = true },
+		"This may be missing: values of keys in 1 compacted partition.":                func(p *control.Partition) { p.MayLackValues = true },
+		"This may be missing: records of 1 partition that could not be compared":       func(p *control.Partition) { p.LastFailover.Why = "FAILED" },
+		"This may be missing: the newest records of 1 partition,":                      func(p *control.Partition) { p.LastFailover = nil },
 	} {
 		r := result(true, false)
 		o := &r.Partitions[0]
-		o.Left = &ledger.Left{Offset: 7, SourceEnd: 7, Asked: true, Heard: time.Unix(1_700_000_000, 0)}
+		o.LastFailover = &ledger.Left{Offset: 7, SourceEnd: 7, Asked: true, Heard: time.Unix(1_700_000_000, 0)}
 		change(&o.Partition)
-		r.StopReport = &control.StopReport{Complete: o.Report().Complete}
+		r.FailoverReport = &control.FailoverReport{Complete: o.CheckCompleteness().Complete}
 		got := sumUp(r).verdict()
 		require.True(t, strings.HasPrefix(got, want), "want %q, got %q", want, got)
 		require.Equal(t, r.Complete, leftRow(*o)[9] == "0", "left behind is 0 only when that is known: %s", want)
@@ -46,8 +46,8 @@ func TestLeftBehind(t *testing.T) {
 // A partition that never caught up has no time, although the source answered the stop.
 func TestLeftBehindWithoutATime(t *testing.T) {
 	r := result(true, false)
-	r.Partitions[0].Left = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
-	r.StopReport = &control.StopReport{Writers: map[string]ledger.WriteActivity{"orders": {}}}
+	r.Partitions[0].LastFailover = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
+	r.FailoverReport = &control.FailoverReport{Writers: map[string]ledger.WriteActivity{"orders": {}}}
 	require.Equal(t, "Not here: at least 2 offsets of the source; what was written to orders on the source after the failover.",
 		sumUp(r).verdict())
 }
@@ -56,7 +56,7 @@ func TestStopShowsProgress(t *testing.T) {
 	behind := func(n int64) *control.Result {
 		r := result(false, false)
 		r.Partitions[0].Outcome, r.Partitions[0].CatchingUp = control.OutcomeWaiting, true
-		r.StopReport = &control.StopReport{Behind: n, Writers: map[string]ledger.WriteActivity{"orders": {Rate: 250.2, Producers: []int64{7}}}}
+		r.FailoverReport = &control.FailoverReport{Behind: n, Writers: map[string]ledger.WriteActivity{"orders": {Rate: 250.2, Producers: []int64{7}}}}
 		return r
 	}
 	url, got := answers(t, behind(3000), behind(12), result(true, false))
@@ -70,7 +70,7 @@ func TestStopShowsProgress(t *testing.T) {
 
 func TestWhatPeopleType(t *testing.T) {
 	for typed, verb := range map[string]control.Verb{
-		"failover": control.Stop, "stop": control.Stop, "promote": control.Stop, "failback": control.Start, "start": control.Start,
+		"failover": control.Failover, "stop": control.Failover, "promote": control.Failover, "failback": control.Failback, "start": control.Failback,
 	} {
 		url, got := answers(t, result(true, false))
 		out, code := runCLI(t, typed, "--all", "--admin", url)
@@ -116,7 +116,7 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 
 func TestVerdictMindsTheGroups(t *testing.T) {
 	r := result(true, false)
-	r.StopReport = &control.StopReport{Complete: true}
-	r.Groups = &control.GroupReport{NotInStep: 1}
+	r.FailoverReport = &control.FailoverReport{Complete: true}
+	r.Groups = &control.GroupReport{NotInSync: 1}
 	require.Regexp(t, "^No record is missing: .* Some groups may read records again", sumUp(r).verdict())
 }

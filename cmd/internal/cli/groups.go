@@ -90,7 +90,7 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 		addGroups(a, res.Groups)
 		err = a.print()
 	}
-	failed := func(o control.GroupOffset) bool {
+	failed := func(o control.UnsyncedOffset) bool {
 		return o.State != mirror.GroupMoved.String() || o.DestinationOffset < o.SourceOffset || o.Skips > 0
 	}
 	switch {
@@ -122,15 +122,15 @@ func inStep(in, out int) string {
 // groupsStanding sums a report up. It is empty if the source has never told its groups.
 func groupsStanding(r *control.GroupReport) string {
 	switch {
-	case r == nil, !r.Asked && r.Heard.IsZero():
+	case r == nil, !r.SourceResponded && r.LastResponse.IsZero():
 		return ""
-	case !r.Asked:
+	case !r.SourceResponded:
 		return fmt.Sprintf("%s as of %s. Consumers read again what they committed there later.",
-			inStep(r.InStep, r.NotInStep), utc(r.Heard))
-	case r.InStep+r.NotInStep == 0:
+			inStep(r.InSync, r.NotInSync), utc(r.LastResponse))
+	case r.InSync+r.NotInSync == 0:
 		return "No group with offsets was found on the source."
 	}
-	return inStep(r.InStep, r.NotInStep) + "."
+	return inStep(r.InSync, r.NotInSync) + "."
 }
 
 // addGroups adds the offsets that are not in step, and what to do about them.
@@ -171,14 +171,14 @@ func addGroups(a *answer, r *control.GroupReport) {
 			"They keep the offsets that were synced before. When the source answers, run %s",
 			plural.Of(r.Unknown, "partition"), problem.Run("groups sync --all")))
 	}
-	if r.Off > 0 {
-		a.say("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Off, "partition"))
+	if r.Disabled > 0 {
+		a.say("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Disabled, "partition"))
 	}
 	a.list(markWarning, r.Warnings)
 }
 
 // skipAdvice names what groups would skip, and the command that prevents it.
-func skipAdvice(a *answer, offsets []control.GroupOffset) string {
+func skipAdvice(a *answer, offsets []control.UnsyncedOffset) string {
 	var groups []string
 	var records int64
 	for _, o := range offsets {
@@ -197,7 +197,7 @@ func skipAdvice(a *answer, offsets []control.GroupOffset) string {
 }
 
 // groupAdvice says what an offset's state means for the operator.
-func groupAdvice(a *answer, o control.GroupOffset, waiting bool) string {
+func groupAdvice(a *answer, o control.UnsyncedOffset, waiting bool) string {
 	group := o.Group
 	if problem.Quote(group) != group {
 		group = "GROUP" // a group's name can hold anything, even control characters
@@ -210,7 +210,7 @@ func groupAdvice(a *answer, o control.GroupOffset, waiting bool) string {
 	case o.State == mirror.GroupActive.String():
 		return "the group has members here; a killed one stays until its session timeout. " +
 			"Lockstep writes the offset as soon as all are gone, unless one commits first. Start the group's consumers after that."
-	case o.Owed:
+	case o.Retrying:
 		return "Lockstep keeps trying to write the offset, until the group commits here."
 	case o.State == mirror.GroupOutputBehind.String() && waiting:
 		return "the offset follows when the mirror's other partitions have caught up. " + force

@@ -72,8 +72,8 @@ func addMirrors(a *answer, ms []control.MirrorStatus) {
 			source = "a wave of " + m.WaveOf
 		}
 		var notes []string
-		if m.SourceAway != nil {
-			notes = append(notes, "the source has been unreachable since "+utc(*m.SourceAway)+": "+m.SourceError)
+		if m.SourceUnreachableSince != nil {
+			notes = append(notes, "the source has been unreachable since "+utc(*m.SourceUnreachableSince)+": "+m.SourceError)
 		}
 		if m.Deleted {
 			notes = append(notes, "deleted")

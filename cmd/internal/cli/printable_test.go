@@ -26,7 +26,7 @@ func TestNamesStayText(t *testing.T) {
 		stopped := result(true, false)
 		stopped.Groups = &control.GroupReport{
 			Warnings: []string{about},
-			Offsets:  []control.GroupOffset{{Group: name, Topic: "t", Error: about}},
+			Offsets:  []control.UnsyncedOffset{{Group: name, Topic: "t", Error: about}},
 		}
 		groups := map[string]any{"groups": []control.Group{{Group: name, Topic: "t", Error: about}}}
 		overview := overviewOf(verdict.NotNow, verdict.Trouble{Cause: about})

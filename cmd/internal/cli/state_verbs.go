@@ -124,7 +124,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 				// Poll says that an earlier request has stored the command in the ledger. Lockstep carries it out even if this
 				// instance is away for a while, so an error would wrongly tell the operator that it has failed.
 				passing = errors.Is(err, admin.ErrUnreachable) || unavailable
-			case v.req.Verb == control.Stop:
+			case v.req.Verb == control.Failover:
 				// A failover is urgent, so even its first request is repeated while the destination is only just coming back.
 				passing = unavailable
 			}
@@ -148,7 +148,7 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			continue
 		}
 
-		if res.Over() || !waiting || left <= 0 {
+		if res.IsFinal() || !waiting || left <= 0 {
 			return &res, nil
 		}
 		if shows {
@@ -170,12 +170,12 @@ func (v *verb) headline(r *control.Result, waiting bool) problem.Text {
 		}
 	}
 	what := "The " + v.req.Verb.Name()
-	if v.req.Verb != control.Stop && v.req.Verb != control.Start {
+	if v.req.Verb != control.Failover && v.req.Verb != control.Failback {
 		what += " command"
 	}
 	part := fmt.Sprintf("done for %d of %s", len(all)-len(left), plural.Of(len(all), "partition"))
 	switch {
-	case r.Failed && r.Over() && len(left) == len(all):
+	case r.Failed && r.IsFinal() && len(left) == len(all):
 		return problem.Say("%s has failed for all selected partitions.", what)
 	case r.Failed:
 		return problem.Say("%s is %s, but not for topic %s.", what, part, someOf(slices.Compact(left)))
@@ -196,9 +196,9 @@ func partitionsOf(topics []string) string {
 
 func (v *verb) print(cmd *cobra.Command, r *control.Result, waiting bool) error {
 	a := newAnswer(cmd, "%s", v.headline(r, waiting))
-	if v.req.Verb == control.Stop && r.Over() {
+	if v.req.Verb == control.Failover && r.IsFinal() {
 		a.say("%s", sumUp(r).verdict())
-	} else if v.req.Verb == control.Stop && waiting && !v.req.Now {
+	} else if v.req.Verb == control.Failover && waiting && !v.req.Now {
 		a.say("To fail over without catching up, run %s.", v.req.Command("failover").With("--now"))
 	}
 	var failed, late alike

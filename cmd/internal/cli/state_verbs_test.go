@@ -51,10 +51,10 @@ func runCLI(t testing.TB, args ...string) (out string, code int) {
 }
 
 func result(done, failed bool) *control.Result {
-	return &control.Result{Verb: control.Stop, Done: done, Failed: failed, Partitions: []control.Outcome{{
+	return &control.Result{Verb: control.Failover, Done: done, Failed: failed, Partitions: []control.Outcome{{
 		Partition: control.Partition{
 			Mirror: "dc1", Topic: "orders", Partition: 3, State: "STOPPED",
-			Left: &ledger.Left{Offset: 41, Epoch: 7, Timestamp: 1_700_000_000_000, SourceEnd: 44},
+			LastFailover: &ledger.Left{Offset: 41, Epoch: 7, Timestamp: 1_700_000_000_000, SourceEnd: 44},
 		},
 		Outcome: control.OutcomeDone,
 	}}}
@@ -152,10 +152,10 @@ func TestStatusLastLine(t *testing.T) {
 // say.
 func TestStartSaysWhatWasCut(t *testing.T) {
 	of := func(cuts ...*ledger.Truncation) *control.Result {
-		r := &control.Result{Verb: control.Start, Done: true}
+		r := &control.Result{Verb: control.Failback, Done: true}
 		for i, c := range cuts {
 			r.Partitions = append(r.Partitions, control.Outcome{
-				Partition: control.Partition{Mirror: "dc1", Topic: "t" + string(rune('a'+i)), State: "MIRRORING", Cut: c},
+				Partition: control.Partition{Mirror: "dc1", Topic: "t" + string(rune('a'+i)), State: "MIRRORING", Truncation: c},
 				Outcome:   control.OutcomeDone,
 			})
 		}
@@ -195,7 +195,7 @@ func TestDescribeGroupsWhileTheSourceIsAway(t *testing.T) {
 			_ = json.NewEncoder(w).Encode(map[string]any{"groups": groups})
 		case "/v1/mirrors":
 			_ = json.NewEncoder(w).Encode(map[string]any{
-				"mirrors": []control.MirrorStatus{{Name: "dc1", SourceAway: &since}, {Name: "dc2"}},
+				"mirrors": []control.MirrorStatus{{Name: "dc1", SourceUnreachableSince: &since}, {Name: "dc2"}},
 			})
 		}
 	}))

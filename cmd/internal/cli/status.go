@@ -89,16 +89,16 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 
 // fullStatus is the output of status --json.
 type fullStatus struct {
-	Verdict    *verdict.Result        `json:"verdict"`
-	Instances  []control.Instance     `json:"instances"`
-	Mirrors    []control.MirrorStatus `json:"mirrors"`
-	Partitions []control.Partition    `json:"partitions"` // those that need attention
-	Topics     []control.Topic        `json:"topics"`     // that failed as a whole
-	Warnings   []control.Warning      `json:"warnings,omitempty"`
-	Switches   []switchover.Check     `json:"switches,omitempty"`
-	Drills     []*ledger.DrillResult  `json:"drills,omitempty"`
-	Clusters   *switchover.Sites      `json:"clusters,omitempty"`
-	Waves      []monitor.Wave         `json:"waves,omitempty"`
+	Verdict    *verdict.Result           `json:"verdict"`
+	Instances  []control.Instance        `json:"instances"`
+	Mirrors    []control.MirrorStatus    `json:"mirrors"`
+	Partitions []control.Partition       `json:"partitions"` // those that need attention
+	Topics     []control.UnmirroredTopic `json:"topics"`     // that failed as a whole
+	Warnings   []control.Warning         `json:"warnings,omitempty"`
+	Switches   []switchover.Check        `json:"switches,omitempty"`
+	Drills     []*ledger.DrillResult     `json:"drills,omitempty"`
+	Clusters   *switchover.Sites         `json:"clusters,omitempty"`
+	Waves      []monitor.Wave            `json:"waves,omitempty"`
 }
 
 // needsAttention reports whether a partition is one of those that status lists for the operator.
@@ -112,7 +112,7 @@ func needsAttention(p control.Partition) bool {
 	case isLate(p):
 		// The partition has failed over, and its source has records that are not here.
 		return true
-	case p.Held != nil:
+	case p.TxnStall != nil:
 		// An open transaction on the source holds the copy back.
 		return true
 	case p.Pending != "" || len(p.WaitingFor) > 0:
@@ -142,7 +142,7 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 		return err
 	}
 	partitions := len(got.Partitions)
-	got.Topics = slices.DeleteFunc(got.Topics, func(t control.Topic) bool { return t.State == stateExcluded })
+	got.Topics = slices.DeleteFunc(got.Topics, func(t control.UnmirroredTopic) bool { return t.State == stateExcluded })
 	got.Partitions = slices.DeleteFunc(got.Partitions, func(p control.Partition) bool { return !needsAttention(p) })
 	if asJSON {
 		return printJSON(cmd.OutOrStdout(), got)

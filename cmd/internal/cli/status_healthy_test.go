@@ -50,6 +50,6 @@ func TestAFailoverSaysSinceWhenRecordsMayBeMissing(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		var r control.Result
 		require.NoError(t, json.Unmarshal([]byte(s.says("failover --all --now --json", 0, "")), &r))
-		require.WithinRange(t, r.Partitions[0].Left.Heard, written.Add(-2*fetchWait-roundTrips), written)
+		require.WithinRange(t, r.Partitions[0].LastFailover.Heard, written.Add(-2*fetchWait-roundTrips), written)
 	})
 }

@@ -141,14 +141,14 @@ func (s *fullStatus) takeApart(ctx context.Context, c *admin.Client) error {
 	}
 	var other fullStatus
 	there := *c
-	there.About(s.Clusters.InUse, "", nil)
+	there.SetTarget(s.Clusters.InUse, "", nil)
 	for _, path := range []string{"/v1/topics", "/v1/mirrors", "/v1/partitions"} {
 		if err := there.Get(ctx, path, nil, &other); err != nil {
 			return err
 		}
 	}
 	apart := s.Clusters.WavesElsewhere
-	s.Topics = monitor.MergeRows(apart, s.Topics, other.Topics, func(t control.Topic) string { return t.Mirror })
+	s.Topics = monitor.MergeRows(apart, s.Topics, other.Topics, func(t control.UnmirroredTopic) string { return t.Mirror })
 	s.Mirrors = monitor.MergeRows(apart, s.Mirrors, other.Mirrors, func(m control.MirrorStatus) string { return m.Name })
 	s.Partitions = monitor.MergeRows(apart, s.Partitions, other.Partitions, func(p control.Partition) string { return p.Mirror })
 	return nil

@@ -14,22 +14,24 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Options configures a Server.
+// Options configures the admin HTTP [Server]: its addresses, its tokens, and the handlers that it serves.
 type Options struct {
-	Address   string                      // host:port
-	TokenFile string                      // empty: no token is asked for
-	Gatherer  prometheus.Gatherer         // the source of /metrics
-	Ready     func() error                // returns nil if ready, and otherwise the reason for /readyz
-	Routes    map[string]http.HandlerFunc // further patterns, behind the token too
-	// ReadTokenFile holds a second token, which may look and not act.
+	Address   string              // host:port
+	TokenFile string              // if empty, no token is required
+	Gatherer  prometheus.Gatherer // the source of /metrics
+	// Ready returns nil if the instance is ready. Otherwise it returns the reason, which /readyz shows.
+	Ready  func() error
+	Routes map[string]http.HandlerFunc // further routes, which also require a token
+	// ReadTokenFile is the file of a second token, which gives read-only access.
 	ReadTokenFile string
-	// HealthAddress is a second address, which answers only /livez and /readyz.
+	// HealthAddress is a second address, which serves only /livez and /readyz.
 	HealthAddress string
 	// Listen opens the socket. The default is net.Listen.
 	Listen func(network, address string) (net.Listener, error)
 }
 
-// Server is the admin server. New opens its listener, and Run serves it.
+// Server is an instance's HTTP server for health checks, metrics and the admin API. [New] opens its listener, and [Server.Run] serves
+// requests.
 type Server struct {
 	ln     net.Listener
 	srv    *http.Server
@@ -38,7 +40,7 @@ type Server struct {
 	health *Server // nil without a HealthAddress
 }
 
-// New opens the listener, so that an address in use is an error at start.
+// New returns a server whose listener is already open, so that an address in use causes an error at startup.
 func New(o Options) (*Server, error) {
 	tokens := tokenFiles{o.TokenFile, o.ReadTokenFile}
 	_, _, err := tokens.read()
@@ -50,7 +52,7 @@ func New(o Options) (*Server, error) {
 	s.Mount(Routes{
 		"GET /metrics": promhttp.HandlerFor(o.Gatherer, promhttp.HandlerOpts{}).ServeHTTP,
 		"GET /v1/access": func(w http.ResponseWriter, r *http.Request) {
-			answer(w, map[string]bool{"may_act": tokens.accessOf(r).act}, nil)
+			respond(w, map[string]bool{"may_act": tokens.accessOf(r).write}, nil)
 		},
 	})
 	s.Mount(o.Routes)
@@ -65,7 +67,7 @@ func New(o Options) (*Server, error) {
 		if err := s.health.listen(&o, o.HealthAddress); err != nil {
 			return nil, errors.Join(fmt.Errorf("listen on admin.health_address: %w", err), s.ln.Close())
 		}
-		s.health.ln = proxied{s.health.ln}
+		s.health.ln = proxyProtocolListener{s.health.ln}
 	}
 	return s, nil
 }
@@ -83,7 +85,7 @@ func (s *Server) listen(o *Options, address string) (err error) {
 	return err
 }
 
-// Public adds a route that needs no token, so it must tell nothing about the clusters.
+// Public adds a route that needs no token. The route must therefore reveal nothing about the clusters.
 func (s *Server) Public(pattern string, h http.Handler) { s.mux.Handle(pattern, h) }
 
 // Addr returns the listener's address.

@@ -22,34 +22,34 @@ func API(s *control.Service) Routes {
 	return Routes{
 		"GET /v1/mirrors": func(w http.ResponseWriter, r *http.Request) {
 			m, err := s.Mirrors(r.Context())
-			answer(w, map[string]any{"mirrors": m}, err)
+			respond(w, map[string]any{"mirrors": m}, err)
 		},
 		"GET /v1/partitions": func(w http.ResponseWriter, r *http.Request) {
-			sel, err := selected(r.URL.Query())
+			sel, err := parseSelection(r.URL.Query())
 			if err != nil {
-				answer(w, nil, err)
+				respond(w, nil, err)
 				return
 			}
 			p, err := s.Partitions(r.Context(), sel)
-			answer(w, map[string]any{"partitions": p}, err)
+			respond(w, map[string]any{"partitions": p}, err)
 		},
 		"GET /v1/topics": func(w http.ResponseWriter, r *http.Request) {
-			sel, err := selected(r.URL.Query())
+			sel, err := parseSelection(r.URL.Query())
 			if err != nil {
-				answer(w, nil, err)
+				respond(w, nil, err)
 				return
 			}
 			t, left, err := s.Topics(sel)
 			if err != nil {
-				answer(w, nil, err)
+				respond(w, nil, err)
 				return
 			}
 			warnings, err := s.Warnings(sel)
-			answer(w, map[string]any{"topics": t, "left_out": left, "warnings": warnings}, err)
+			respond(w, map[string]any{"topics": t, "left_out": left, "warnings": warnings}, err)
 		},
 		"GET /v1/acls": func(w http.ResponseWriter, r *http.Request) {
 			a, err := s.ACLs(r.Context(), r.URL.Query().Get("mirror"))
-			answer(w, a, err)
+			respond(w, a, err)
 		},
 		"GET /v1/groups": func(w http.ResponseWriter, r *http.Request) {
 			q := r.URL.Query()
@@ -57,21 +57,21 @@ func API(s *control.Service) Routes {
 			q.Del("group")
 			q.Del("group_regex")
 			var err error
-			sel.Selection, err = selected(q)
+			sel.Selection, err = parseSelection(q)
 			if err != nil {
-				answer(w, nil, err)
+				respond(w, nil, err)
 				return
 			}
 			g, err := s.Groups(sel)
-			answer(w, map[string]any{"groups": g}, err)
+			respond(w, map[string]any{"groups": g}, err)
 		},
 		"GET /v1/instances": func(w http.ResponseWriter, _ *http.Request) {
-			answer(w, map[string]any{"instances": s.Instances()}, nil)
+			respond(w, map[string]any{"instances": s.Instances()}, nil)
 		},
 		"GET /v1/preview": Query(func(ctx context.Context, q url.Values) (*control.Preview, error) {
 			verb := control.Verb(q.Get("verb"))
 			q.Del("verb")
-			sel, err := selected(q)
+			sel, err := parseSelection(q)
 			if err != nil {
 				return nil, err
 			}
@@ -85,8 +85,8 @@ func API(s *control.Service) Routes {
 	}
 }
 
-// selected parses a selection from a query's parameters.
-func selected(q url.Values) (control.Selection, error) {
+// parseSelection parses a selection of topics from a URL's query parameters.
+func parseSelection(q url.Values) (control.Selection, error) {
 	for k := range q {
 		if k != "mirror" && k != "topic" && k != "regex" {
 			return control.Selection{}, badRequest("unknown parameter "+k, "parameters are mirror, topic (repeated) and regex")
@@ -99,13 +99,13 @@ func badRequest(text, remedy string) error {
 	return &control.Error{Kind: control.BadRequest, Cause: text, Remedy: remedy}
 }
 
-// read decodes a JSON body strictly. It requires the JSON content type and, without a token, a Host that is an IP
-// address or localhost. That keeps a web page in an operator's browser from sending commands.
-func read(w http.ResponseWriter, r *http.Request, into any) error {
+// readJSON decodes a request's JSON body strictly. It requires the JSON content type. For a request without a token, it also requires a
+// Host that is an IP address or localhost. These checks keep a web page in an operator's browser from sending commands.
+func readJSON(w http.ResponseWriter, r *http.Request, into any) error {
 	if t, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || t != "application/json" {
 		return badRequest("the request's content type is not application/json", "send Content-Type: application/json")
 	}
-	if r.Header.Get("Authorization") == "" && !localName(r.Host) {
+	if r.Header.Get("Authorization") == "" && !isLocalhostOrIP(r.Host) {
 		return badRequest(fmt.Sprintf("a command without token came for host %q", r.Host),
 			"use the address of admin.address, or set admin.token_file")
 	}
@@ -125,7 +125,7 @@ func read(w http.ResponseWriter, r *http.Request, into any) error {
 	return nil
 }
 
-func localName(host string) bool {
+func isLocalhostOrIP(host string) bool {
 	h, _, err := net.SplitHostPort(host)
 	if err != nil {
 		h = host
@@ -133,7 +133,7 @@ func localName(host string) bool {
 	return h == "localhost" || net.ParseIP(h) != nil
 }
 
-// statusOf is the HTTP status of an error's kind.
+// statusOf returns the HTTP status for a kind of error.
 func statusOf(kind string) int {
 	switch kind {
 	case control.BadRequest:
@@ -148,7 +148,7 @@ func statusOf(kind string) int {
 	return http.StatusInternalServerError
 }
 
-func answer(w http.ResponseWriter, v any, err error) {
+func respond(w http.ResponseWriter, v any, err error) {
 	code := http.StatusOK
 	if err != nil {
 		var e *control.Error

@@ -19,18 +19,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// maxAnswer limits an answer of the admin API. It leaves room for several hundred thousand partitions.
-const maxAnswer = 256 << 20
+// maxResponseBytes limits the size of a response of the admin API. The limit leaves room for several hundred thousand partitions.
+const maxResponseBytes = 256 << 20
 
-// Client asks the admin API of a running Lockstep.
+// Client is an HTTP client for the admin API of a running Lockstep instance. It sends requests with the admin token, and decodes the JSON
+// responses and errors.
 type Client struct {
-	topic string // see AboutTopic
+	topic string // the topic that requests are about; set by SetTopic
 	base  string
 	token string
 	http  *http.Client
 
-	cluster, wave string // see About
-	way           *sites.Direction
+	cluster, wave string // the cluster and the wave that requests are about; set by SetTarget
+	direction     *sites.Direction
 }
 
 // NewClient makes a client for a base URL (http://host:port, or host:port).
@@ -45,7 +46,7 @@ func NewClient(on network.Net, base, tokenFile string) (*Client, error) {
 	}
 	c := &Client{base: strings.TrimSuffix(base, "/"), http: &http.Client{
 		Transport: on.Transport(), Timeout: time.Minute,
-		// A token must not follow a redirect to somewhere else.
+		// Redirects are not followed, so that the token is never sent to another address.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	if tokenFile != "" {
@@ -62,8 +63,7 @@ func isHTTPURL(u *url.URL) bool {
 	return u.Host != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
-// Get asks a path and decodes the answer into v, or copies it when v is a
-// *json.RawMessage.
+// Get sends a GET request, and decodes the JSON response into v. If v is a *json.RawMessage, the response is copied into v instead.
 func (c *Client) Get(ctx context.Context, path string, query url.Values, v any) error {
 	if len(query) > 0 {
 		path += "?" + query.Encode()
@@ -71,7 +71,7 @@ func (c *Client) Get(ctx context.Context, path string, query url.Values, v any) 
 	return c.do(ctx, http.MethodGet, path, nil, v)
 }
 
-// Post sends a JSON body and decodes the answer.
+// Post sends body as JSON, and decodes the response into v.
 func (c *Client) Post(ctx context.Context, path string, body, v any) error {
 	b, err := json.Marshal(body)
 	if err != nil {
@@ -80,10 +80,10 @@ func (c *Client) Post(ctx context.Context, path string, body, v any) error {
 	return c.do(ctx, http.MethodPost, path, b, v)
 }
 
-// ErrUnreachable says that no Lockstep answered.
+// ErrUnreachable means that no Lockstep instance has responded at the address.
 var ErrUnreachable = problem.Errorf("no running Lockstep answers there: start %s, or name another with --admin", problem.Run("serve"))
 
-// ErrNoRoute says that the server doesn't know a path, as when it runs an older release.
+// ErrNoRoute means that the server has no route for the path, for example because it runs an older release.
 var ErrNoRoute = errors.New("404 Not Found")
 
 func (c *Client) do(ctx context.Context, method, path string, body []byte, v any) error {
@@ -105,7 +105,7 @@ func (c *Client) do(ctx context.Context, method, path string, body []byte, v any
 		return fmt.Errorf("%w (%w)", ErrUnreachable, err)
 	}
 	defer func() { _ = resp.Body.Close() }()
-	b, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	b, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return fmt.Errorf("admin API: read the answer: %w", err)
 	}

@@ -8,8 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// At two sites, these headers of an answer name the clusters that it calls the source and the destination, and a mirror that has waves.
-// In a request, the last two name a wave, or one of its topics.
+// In an installation at two sites, these HTTP headers specify the direction of mirroring that a message is about. In a response,
+// sourceHeader and destinationHeader name the two clusters, and mirrorHeader names the mirror if it has waves. In a request, mirrorHeader
+// names a wave, and topicHeader names one of a wave's topics.
 const (
 	sourceHeader      = "Lockstep-Source"
 	destinationHeader = "Lockstep-Destination"
@@ -17,33 +18,35 @@ const (
 	topicHeader       = "Lockstep-Topic"
 )
 
-// SayWay sets those headers.
-func SayWay(w http.ResponseWriter, way sites.Direction) {
-	w.Header().Set(sourceHeader, way.From)
-	w.Header().Set(destinationHeader, way.To)
-	if way.Whole != "" {
-		w.Header().Set(mirrorHeader, way.Whole)
+// SetDirectionHeaders sets the response headers that name the source, the destination, and the mirror if it has waves.
+func SetDirectionHeaders(w http.ResponseWriter, direction sites.Direction) {
+	w.Header().Set(sourceHeader, direction.From)
+	w.Header().Set(destinationHeader, direction.To)
+	if direction.Whole != "" {
+		w.Header().Set(mirrorHeader, direction.Whole)
 	}
 }
 
-// About makes the client ask about the half whose destination is a cluster, or else about the one that copies a wave. Either may
-// be "". It stores in way the names of the clusters that the last answer spoke of.
-func (c *Client) About(cluster, wave string, way *sites.Direction) {
+// SetTarget chooses the direction of mirroring that the client's requests are about: the direction into cluster, or else the direction in
+// which wave is currently copied. Either name may be "". After each response, the client stores the names of that response's source and
+// destination in direction.
+func (c *Client) SetTarget(cluster, wave string, direction *sites.Direction) {
 	c.cluster = cluster
 	c.wave = wave
-	c.way = way
+	c.direction = direction
 }
 
-// AboutTopic makes the client ask about the half that copies a topic, unless [Client.About] has named one.
-func (c *Client) AboutTopic(topic string) { c.topic = topic }
+// SetTopic makes the client's requests refer to the direction in which the topic is currently copied, unless [Client.SetTarget] has chosen
+// a direction.
+func (c *Client) SetTopic(topic string) { c.topic = topic }
 
 // TopicOf returns the first topic that a request is about, or "".
 func TopicOf(r *http.Request) string {
-	topic, _ := url.PathUnescape(r.Header.Get(topicHeader)) // a broken name is no topic's
+	topic, _ := url.PathUnescape(r.Header.Get(topicHeader)) // A header that can't be decoded is treated as naming no topic.
 	return cmp.Or(r.URL.Query().Get("topic"), topic)
 }
 
-// WaveOf returns the wave that a request is about, or any other name.
+// WaveOf returns the name of the wave or mirror that a request is about, or "". It doesn't check that the name exists.
 func WaveOf(r *http.Request) string {
 	return cmp.Or(r.URL.Query().Get("mirror"), r.Header.Get(mirrorHeader))
 }
@@ -61,8 +64,8 @@ func (c *Client) send(req *http.Request) (*http.Response, error) {
 		req.Header.Set(topicHeader, url.PathEscape(c.topic))
 	}
 	resp, err := c.http.Do(req)
-	if err == nil && c.way != nil && resp.Header.Get(destinationHeader) != "" {
-		*c.way = sites.Direction{
+	if err == nil && c.direction != nil && resp.Header.Get(destinationHeader) != "" {
+		*c.direction = sites.Direction{
 			From:  resp.Header.Get(sourceHeader),
 			To:    resp.Header.Get(destinationHeader),
 			Whole: resp.Header.Get(mirrorHeader),

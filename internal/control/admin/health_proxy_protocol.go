@@ -8,25 +8,26 @@ import (
 	"github.com/pires/go-proxyproto"
 )
 
-// proxied accepts connections that may begin with a header of the PROXY protocol. Some balancers send one with their health
-// checks if they do with their clients. The address in it is used for nothing.
-type proxied struct{ net.Listener }
+// proxyProtocolListener is a listener for health checks whose connections may begin with a PROXY protocol header. Some load balancers send
+// this header with their health checks if they send it with client connections. The address in the header is ignored.
+type proxyProtocolListener struct{ net.Listener }
 
-func (l proxied) Accept() (net.Conn, error) {
+func (l proxyProtocolListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	return &proxiedConn{Conn: c}, nil
+	return &proxyProtocolConn{Conn: c}, nil
 }
 
-// proxiedConn skips the header in its first Read, so the server's deadline applies, and a silent peer delays no other.
-type proxiedConn struct {
+// proxyProtocolConn is a connection that skips an optional PROXY protocol header before the HTTP request. The header is read in the first
+// Read and not in Accept, so that the server's deadline applies and a silent peer delays no other connection.
+type proxyProtocolConn struct {
 	net.Conn
 	r *bufio.Reader
 }
 
-func (c *proxiedConn) Read(b []byte) (int, error) {
+func (c *proxyProtocolConn) Read(b []byte) (int, error) {
 	if c.r == nil {
 		c.r = bufio.NewReader(c.Conn)
 		if _, err := proxyproto.Read(c.r); err != nil && !errors.Is(err, proxyproto.ErrNoProxyProtocol) {

@@ -9,26 +9,27 @@ import (
 	"github.com/klauspost/compress/gzhttp"
 )
 
-// Routes maps patterns of [http.ServeMux], such as "GET /v1/mirrors", to their handlers. A GET accepts either token,
-// so it must change nothing. Every other method needs the token that may act.
+// Routes is a set of the admin API's endpoints. It maps patterns of [http.ServeMux], such as "GET /v1/mirrors", to their handlers. A GET
+// also accepts the read-only token, so it must change nothing. Every other method needs the token with full access.
 type Routes = map[string]http.HandlerFunc
 
-// Mount adds routes behind the tokens.
+// Mount adds routes that require a token, if one is configured.
 func (s *Server) Mount(routes Routes) {
 	for pattern, h := range routes {
 		s.mux.Handle(pattern, s.tokens.guard(h))
 	}
 }
 
-// Query makes the handler of a GET that answers with JSON. The kind of a *control.Error chooses the HTTP status.
+// Query returns a handler for a GET that responds with f's result as JSON. If f returns a *control.Error, the error's kind determines the
+// HTTP status.
 func Query[Res any](f func(context.Context, url.Values) (Res, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		res, err := f(r.Context(), r.URL.Query())
-		answer(w, res, err)
+		respond(w, res, err)
 	}
 }
 
-// Polled makes the handler of a GET whose answer is large and asked for often. It compresses, and doesn't indent.
+// Polled returns a handler for a GET whose JSON response is large and is requested often. The response is compressed, and is not indented.
 func Polled[Res any](f func() Res) http.HandlerFunc {
 	return gzhttp.GzipHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -38,18 +39,18 @@ func Polled[Res any](f func() Res) http.HandlerFunc {
 	}))
 }
 
-// Action makes the handler of a POST. It decodes the JSON body strictly, and answers as [Query] does.
+// Action returns a handler for a POST. The handler decodes the JSON body strictly, calls f, and responds as [Query] does.
 func Action[Req, Res any](f func(context.Context, Req) (Res, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var req Req
-		if err := read(w, r, &req); err != nil {
-			answer(w, nil, err)
+		if err := readJSON(w, r, &req); err != nil {
+			respond(w, nil, err)
 			return
 		}
 		res, err := f(r.Context(), req)
-		answer(w, res, err)
+		respond(w, res, err)
 	}
 }
 
-// Refuse answers with an error, as [Query] does.
-func Refuse(w http.ResponseWriter, err error) { answer(w, nil, err) }
+// RespondError responds with an error, in the same format as [Query].
+func RespondError(w http.ResponseWriter, err error) { respond(w, nil, err) }

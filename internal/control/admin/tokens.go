@@ -17,10 +17,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 )
 
-// token is a token's digest. No request carries the nil token.
-type token []byte
+// tokenDigest is the SHA-256 digest of a bearer token of the admin API, against which requests are authenticated. A nil digest matches no
+// request.
+type tokenDigest []byte
 
-func readToken(key, file string) (token, error) {
+func readToken(key, file string) (tokenDigest, error) {
 	if file == "" {
 		return nil, nil
 	}
@@ -32,15 +33,16 @@ func readToken(key, file string) (token, error) {
 	return sum[:], nil
 }
 
-func (t token) carriedBy(r *http.Request) bool {
+func (t tokenDigest) carriedBy(r *http.Request) bool {
 	given, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	sum := sha256.Sum256([]byte(given))
 	return subtle.ConstantTimeCompare(sum[:], t) == 1
 }
 
-// tokenFiles decide who may look and who may act. Without them, everybody may do both. They are read for each request,
-// as the command line reads them, so a replaced token has no moment in which the two disagree.
-type tokenFiles struct{ act, look string }
+// tokenFiles holds the paths of the files with the admin API's two bearer tokens: one for full access, and one for read-only access. If
+// neither file is configured, everybody has full access. The server reads the files for each request, as the command line does. So after a
+// token is replaced, the server and the command line never use different tokens.
+type tokenFiles struct{ writeFile, readFile string }
 
 // CheckTokens returns what is wrong with the files of admin.token_file and admin.read_token_file, or nil.
 func CheckTokens(tokenFile, readTokenFile string) error {
@@ -50,53 +52,54 @@ func CheckTokens(tokenFile, readTokenFile string) error {
 
 var errSameToken = errors.New("whoever has the token of admin.read_token_file could act too: put a different token into admin.token_file")
 
-// read also returns the token that is usable when the other one is not.
-func (f tokenFiles) read() (act, look token, _ error) {
-	act, actErr := readToken("admin.token_file", f.act)
-	look, lookErr := readToken("admin.read_token_file", f.look)
-	if look != nil && (f.act == "" || bytes.Equal(act, look)) {
-		return nil, look, errSameToken
+// read returns the digests of both tokens. If one token is unusable, read returns an error, and still returns the other token.
+func (f tokenFiles) read() (write, read tokenDigest, _ error) {
+	write, writeErr := readToken("admin.token_file", f.writeFile)
+	read, readErr := readToken("admin.read_token_file", f.readFile)
+	if read != nil && (f.writeFile == "" || bytes.Equal(write, read)) {
+		return nil, read, errSameToken
 	}
-	return act, look, cmp.Or(actErr, lookErr)
+	return write, read, cmp.Or(writeErr, readErr)
 }
 
-// access is what one request may do.
+// access holds the rights that a request to the admin API has because of its bearer token: whether it may read, and whether it may make
+// changes.
 type access struct {
-	act, look bool
-	unusable  bool // whether a token's file can't be used
+	write, read     bool
+	tokenFileBroken bool // a token file is unusable
 }
 
 func (f tokenFiles) accessOf(r *http.Request) access {
 	if f == (tokenFiles{}) {
-		return access{act: true, look: true}
+		return access{write: true, read: true}
 	}
-	act, look, err := f.read()
-	acts := act.carriedBy(r)
-	return access{act: acts, look: acts || look.carriedBy(r), unusable: err != nil}
+	write, read, err := f.read()
+	mayWrite := write.carriedBy(r)
+	return access{write: mayWrite, read: mayWrite || read.carriedBy(r), tokenFileBroken: err != nil}
 }
 
 func (f tokenFiles) guard(h http.Handler) http.Handler {
 	sites := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		acts := r.Method != http.MethodGet && r.Method != http.MethodHead
+		writes := r.Method != http.MethodGet && r.Method != http.MethodHead
 		may := f.accessOf(r)
 		switch {
-		case !may.look && may.unusable:
-			// Anybody may read this, so it has no detail.
+		case !may.read && may.tokenFileBroken:
+			// Unauthenticated callers get this message, so it contains no details.
 			http.Error(w, "a bearer token is needed, and a token's file on this instance is unusable: the instance's log says why",
 				http.StatusUnauthorized)
-		case !may.look:
+		case !may.read:
 			http.Error(w, "a bearer token is needed (admin.token_file)", http.StatusUnauthorized)
-		case acts && !may.act:
+		case writes && !may.write:
 			forbid(w, "this token may only look", "use the token of admin.token_file")
 		case sites.Check(r) != nil:
 			forbid(w, "the request comes from another site's page", "use Lockstep's own page or the command line")
-		case f.act == "" && acts && fromForeignPage(r):
+		case f.writeFile == "" && writes && fromForeignPage(r):
 			// No token is configured, so a page in the operator's browser could change things. A web site can point its own DNS name
 			// at this address. Its page then passes the cross-origin check above, and may send any header.
 			forbid(w, fmt.Sprintf("a page of host %q may not act while no token is configured", r.Host),
 				"use the address of admin.address, or set admin.token_file")
-		case f.act == "" && !acts && !privateName(r.Host):
+		case f.writeFile == "" && !writes && !isPrivateHost(r.Host):
 			forbid(w, fmt.Sprintf("a request for host %q is not answered while no token is configured", r.Host),
 				"use the address of admin.address, or set admin.token_file")
 		default:
@@ -105,14 +108,15 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 	})
 }
 
-// fromForeignPage reports whether a browser has sent the request for a page, to a host that is neither localhost nor an IP address.
+// fromForeignPage reports whether the request comes from a web page in a browser, and is addressed to a host that is neither localhost nor
+// an IP address.
 func fromForeignPage(r *http.Request) bool {
-	return r.Header.Get("Origin") != "" && !localName(r.Host)
+	return r.Header.Get("Origin") != "" && !isLocalhostOrIP(r.Host)
 }
 
-// privateName reports whether no site on the internet can have this host. Besides addresses, those are the names by which
-// a sidecar or a tunnel passes requests on to the loopback address.
-func privateName(host string) bool {
+// isPrivateHost reports whether host can't be the name of a site on the internet. Such hosts are IP addresses, and the names under which a
+// sidecar or a tunnel forwards requests to the loopback address.
+func isPrivateHost(host string) bool {
 	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
 	dot := strings.LastIndexByte(name, '.')
 	return dot < 0 || net.ParseIP(name) != nil || slices.Contains([]string{"localhost", "local", "internal", "svc"}, name[dot+1:])

@@ -43,7 +43,7 @@ func (m *Monitor) Overview() *Overview {
 		Switches: append([]switchover.Check{}, m.o.Checks()...), Drills: []*ledger.DrillResult{}, Instances: m.o.Control.Instances(),
 	}
 	o.Events, _ = m.events()
-	for _, d := range m.o.Control.Declared() {
+	for _, d := range m.o.Control.DeclaredMirrors() {
 		o.Sources[d.Name] = d.Source
 	}
 	o.Verbs = map[string][]control.Verb{}
@@ -58,7 +58,7 @@ func (m *Monitor) Overview() *Overview {
 			of = m.twoSites.Other
 		}
 		withdrawStaleYes(o.Switches, &x, o.Verdict.Troubles)
-		o.Verbs[x.Name] = of.o.Control.Offers(x.Name)
+		o.Verbs[x.Name] = of.o.Control.AvailableVerbs(x.Name)
 		o.History[x.Name] = of.historyOf(x.Name)
 		if d := of.o.View.LastDrill(x.Name); d != nil {
 			o.Drills = append(o.Drills, d)

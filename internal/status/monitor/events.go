@@ -167,7 +167,7 @@ func (j *eventLog) observe(l *snapshot, view *ledger.View, live []string, starte
 
 func hasRecentFailback(p *ledger.Partition, now time.Time) bool {
 	c := p.Command
-	return c != nil && c.By.Verb == string(control.Start) && now.Sub(c.At) < failbackPeriod
+	return c != nil && c.By.Verb == string(control.Failback) && now.Sub(c.At) < failbackPeriod
 }
 
 // lastLoggedUnreachable reports whether the newest event about a mirror's source says that the source became unreachable.

@@ -95,7 +95,7 @@ func (m *Monitor) collectReports(l *snapshot) {
 func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors) {
 	view := m.o.View
 	by := map[string]*verdict.LedgerCounts{}
-	declared := m.o.Control.Declared()
+	declared := m.o.Control.DeclaredMirrors()
 	for _, d := range declared {
 		if !wavenote.Deleted(view, d.Name) {
 			by[d.Name] = m.newLedgerCounts(d.Name, declared)
@@ -203,10 +203,10 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 //
 // The field Whole of a wave is the name of the wave's mirror. Whole of a mirror is the mirror's own name.
 func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, by map[string]*verdict.LedgerCounts) {
-	declared := m.o.Control.Declared()
+	declared := m.o.Control.DeclaredMirrors()
 	hasPartitions := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
 	for _, d := range declared {
-		hasPartitions[d.Whole] = hasPartitions[d.Whole] || (by[d.Name] != nil && !by[d.Name].Empty())
+		hasPartitions[d.Parent] = hasPartitions[d.Parent] || (by[d.Name] != nil && !by[d.Name].Empty())
 	}
 	for _, d := range declared {
 		if verdict.CoverageOf(f.Reports, d.Name, l.now).Uncopied > 0 {
@@ -215,9 +215,9 @@ func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, by map[string]*v
 		switch c := by[d.Name]; {
 		case c == nil || !c.Empty():
 			// The mirror or wave is not in the verdict anyway, or it has partitions and so must stay.
-		case d.Whole == "":
+		case d.Parent == "":
 			// The mirror that this name belongs to is unknown, so the name stays in the verdict.
-		case d.Whole == d.Name && !hasPartitions[d.Whole]:
+		case d.Parent == d.Name && !hasPartitions[d.Parent]:
 			// This mirror has no partition, not even in its waves. It stays, because the verdict must say that nothing is mirrored.
 		case m.twoSites.hasTopics(d.Name):
 			// The other cluster's ledger has topics of this mirror or wave, so its clients do write. It stays, because those topics may
@@ -236,7 +236,7 @@ func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdi
 		Name:     name,
 		TwoSites: m.twoSites != nil,
 		Deleted:  wavenote.Deleted(m.o.View, name),
-		WaveOf:   control.WaveOf(m.o.View, declared, name),
+		WaveOf:   control.ParentMirror(m.o.View, declared, name),
 	}
 	c.Retired = len(declared) == 0 && m.o.View.ClientLocation(name).OnThisCluster
 	for _, ack := range m.o.View.SwitchAcks(name) {
@@ -244,7 +244,7 @@ func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdi
 		// the verdict advises a switch instead of a failover. That advice helps only while the clients are not yet on the destination.
 		c.Front = c.Front || (ack.Front && !m.o.View.ClientLocation(name).OnThisCluster)
 	}
-	differing := m.o.Control.Differing()[name]
+	differing := m.o.Control.ConfigDifferences()[name]
 	for _, id := range slices.Sorted(maps.Keys(differing)) {
 		c.Findings.Add("instance", id, verdict.Trouble{
 			Kind:    verdict.KindConfig,

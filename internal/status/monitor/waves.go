@@ -65,7 +65,7 @@ const maxCheckAge = time.Minute
 func wavesAndMirrors(declared []control.Mirror) (all []control.Mirror) {
 	for _, whole := range declared {
 		own := slices.DeleteFunc(slices.Clone(declared), func(d control.Mirror) bool {
-			return d.Whole != whole.Name || d.Name == whole.Name
+			return d.Parent != whole.Name || d.Name == whole.Name
 		})
 		if len(own) > 0 {
 			all = append(append(all, own...), whole)
@@ -78,12 +78,12 @@ func wavesAndMirrors(declared []control.Mirror) (all []control.Mirror) {
 func (m *Monitor) addWaves(o *Overview) {
 	refused := m.refusals(o.Verdict.At)
 	unread := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool { return t.Kind == verdict.KindLedger })
-	for _, d := range wavesAndMirrors(m.o.Control.Declared()) {
-		if wavenote.Deleted(m.o.View, d.Whole) {
-			o.Switches = slices.DeleteFunc(o.Switches, func(c switchover.Check) bool { return c.Mirror == d.Name && d.Name != d.Whole })
+	for _, d := range wavesAndMirrors(m.o.Control.DeclaredMirrors()) {
+		if wavenote.Deleted(m.o.View, d.Parent) {
+			o.Switches = slices.DeleteFunc(o.Switches, func(c switchover.Check) bool { return c.Mirror == d.Name && d.Name != d.Parent })
 			continue
 		}
-		w := Wave{Name: d.Name, Mirror: d.Whole, Copy: Copied, LossSeconds: -1, LossRecords: -1, CanMove: NotKnown}
+		w := Wave{Name: d.Name, Mirror: d.Parent, Copy: Copied, LossSeconds: -1, LossRecords: -1, CanMove: NotKnown}
 		w.Refused = append([]waves.Refusal{}, slices.DeleteFunc(slices.Clone(refused), func(r waves.Refusal) bool {
 			return r.Wave != d.Name
 		})...)
@@ -113,7 +113,7 @@ func (m *Monitor) addWaves(o *Overview) {
 // its mirror, this is the mirror's switch.
 func (m *Monitor) switchNameOf(d control.Mirror) string {
 	if wavenote.MirrorOf(m.o.View, d.Name) == d.Name {
-		return d.Whole
+		return d.Parent
 	}
 	return d.Name
 }

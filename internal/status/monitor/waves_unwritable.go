@@ -42,7 +42,7 @@ func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFa
 	}
 	inWaves := c.WaveOf != ""
 	for _, d := range declared {
-		if d.Whole == c.Name && d.Name != c.Name {
+		if d.Parent == c.Name && d.Name != c.Name {
 			inWaves = true
 			if !arrived(d.Name) {
 				return // this wave's clients are still on the source, and may create and write topics of no wave

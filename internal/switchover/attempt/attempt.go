@@ -182,7 +182,7 @@ func (s *switchLeader) warmUp(ctx context.Context, r request, m *switchover.Mirr
 	}
 	ask.Connect(ctx, clients...)
 	if err == nil && s.bringsClients(r) {
-		s.Control.LookAtSource(ctx, r.Mirror) // if a topic is still missing afterwards, the gates report it
+		s.Control.DiscoverNewTopics(ctx, r.Mirror) // if a topic is still missing afterwards, the gates report it
 	}
 	return err
 }

@@ -43,7 +43,7 @@ func TestW11ThereAndBackAtOnce(t *testing.T) {
 		r := newRig(t)
 		require.Contains(t, r.other.switches(switchover.Request{Back: true}, switchover.Refused).Why, "on the source already")
 		r.eventually("a front is known", func() bool { return r.owner.HasFront(testMirror) })
-		require.ErrorContains(t, r.verb(control.Stop), "would go on writing to the source")
+		require.ErrorContains(t, r.verb(control.Failover), "would go on writing to the source")
 		var seen int32 // the highest epoch that clients know
 		for round := range int64(3) {
 			report := r.other.switches(switchover.Request{}, switchover.Switched)
@@ -53,7 +53,7 @@ func TestW11ThereAndBackAtOnce(t *testing.T) {
 			require.Equal(t, 1+round, r.partition().Record.Left.Offset)
 			shown := r.partition().Record.Log.Shown(0)
 			require.GreaterOrEqual(t, shown, seen+epoch.BumpStep)
-			require.ErrorContains(t, r.verb(control.Start), "would cut their records")
+			require.ErrorContains(t, r.verb(control.Failback), "would cut their records")
 
 			r.owner.switches(switchover.Request{Back: true}, switchover.Switched)
 			r.settled(epoch.SideSource)
@@ -224,7 +224,7 @@ func TestCancelAndSourceLost(t *testing.T) {
 		attempt := r.owner.begin(switchover.Request{}).Attempt
 		r.eventually("the fence begins", fenced)
 		require.Contains(t, r.other.switches(switchover.Request{}, switchover.Refused).Why, "is under way")
-		require.ErrorContains(t, r.verb(control.Stop), "the switch of mirror dc1 is under way")
+		require.ErrorContains(t, r.verb(control.Failover), "the switch of mirror dc1 is under way")
 		_, err := r.other.service.Cancel(t.Context(), switchover.CancelRequest{Mirror: testMirror, Attempt: attempt, By: "operator"})
 		require.NoError(t, err)
 		require.Equal(t, "it was cancelled by operator", r.owner.ended(switchover.GivenUp).Why)
@@ -261,7 +261,7 @@ func TestSourceLostBeforeACopyHasBegun(t *testing.T) {
 		require.NoError(t, err)
 		view := r.owner.View
 		r.eventually("the ledger names the topic", func() bool {
-			r.owner.Control.LookAtSource(t.Context(), testMirror)
+			r.owner.Control.DiscoverNewTopics(t.Context(), testMirror)
 			return deletenote.CopyOf(view, late).Records == 2
 		})
 		r.src.Close()

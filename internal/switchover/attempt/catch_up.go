@@ -421,7 +421,7 @@ func (a *switchFailover) checkGroups(ctx context.Context) error {
 		return nil
 	}
 
-	a.groups = a.s.Control.GroupsAtStop(ctx, a.failedOver(), a.ownerReports.Groups()...)
+	a.groups = a.s.Control.GroupsAtFailover(ctx, a.failedOver(), a.ownerReports.Groups()...)
 	behind := map[string]bool{}
 	apart := map[string]bool{}
 	skips := map[string]int64{}
@@ -432,7 +432,7 @@ func (a *switchFailover) checkGroups(ctx context.Context) error {
 		}
 		name := fmt.Sprintf("%s (%s)", switchover.Quote(o.Group), control.GroupStateText(o.State))
 		switch o.State {
-		case control.GroupMovedHere, control.GroupGarbled, control.GroupShare:
+		case control.GroupMovedToDestination, control.GroupGarbled, control.GroupShare:
 			// a retry would not help these groups, and the gates have reported them
 			apart[name] = true
 		default:
@@ -453,7 +453,7 @@ func (a *switchFailover) checkGroups(ctx context.Context) error {
 	case len(behind) > 0:
 		return a.failUnlessForced(a.force, problem.Say("the last offsets of group %s were not carried over, as %s shows",
 			switchover.FirstFew(slices.Sorted(maps.Keys(behind))), problem.Run("describe --groups")))
-	case !a.st.Lost && (!a.groups.Asked || a.groups.Unlisted > 0):
+	case !a.st.Lost && (!a.groups.SourceResponded || a.groups.Unlisted > 0):
 		return a.failUnlessForced(a.force, problem.Say("the last offsets of some groups are not known"))
 	}
 	return ctx.Err()

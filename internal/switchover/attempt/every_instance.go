@@ -156,7 +156,7 @@ func (s *switchLeader) prepareForReturn(ctx context.Context, mirror string) {
 	// The clients and their topics have just moved to the mirror's source. So if the mirror still has no partitions, it has not reached the
 	// source yet, and must try again.
 	for pauses := backoff.New(switchover.RetryPause, time.Minute); ; {
-		s.Control.LookAtSource(ctx, mirror)
+		s.Control.DiscoverNewTopics(ctx, mirror)
 		if len(s.Partitions(mirror)) > 0 || s.Mirrors()[mirror] == nil || !pauses.Sleep(ctx) {
 			return
 		}

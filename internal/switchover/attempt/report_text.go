@@ -97,8 +97,8 @@ func (a *switchFailover) groupsAndTxnsText(parts []*ledger.Partition) (text stri
 			}
 		}
 	}
-	if g := a.groups; g != nil && g.Unknown == 0 && g.InStep+g.NotInStep > 0 {
-		text += fmt.Sprintf(" Groups with their last known offsets: %d of %d.", g.InStep, g.InStep+g.NotInStep)
+	if g := a.groups; g != nil && g.Unknown == 0 && g.InSync+g.NotInSync > 0 {
+		text += fmt.Sprintf(" Groups with their last known offsets: %d of %d.", g.InSync, g.InSync+g.NotInSync)
 	}
 	if len(open) > 0 {
 		text += fmt.Sprintf(" Open transactions that their producers must repeat: %d.", len(open))

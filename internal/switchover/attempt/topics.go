@@ -55,7 +55,7 @@ func (a *switchFailover) syncTopicChanges(ctx context.Context) error {
 		// If the source has deleted a topic, or has new topics or partitions, the mirror must apply the change now, while the clients wait.
 		// Otherwise the clients would find outdated topics on the destination.
 		if a.changedOnSource(name, c, t, exists) || (exists && lacksPartitions(c, t)) {
-			a.s.Control.LookAtFence(ctx, a.m.Mirror)
+			a.s.Control.SyncTopicsDuringFence(ctx, a.m.Mirror)
 			break
 		}
 	}

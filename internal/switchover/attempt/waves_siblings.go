@@ -195,7 +195,7 @@ func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.MoveScope, of
 		}
 	}
 	for mirror := range unseen {
-		a.s.Control.LookAtFence(ctx, mirror)
+		a.s.Control.SyncTopicsDuringFence(ctx, mirror)
 	}
 	here, err := ask.Topics(ctx, a.m.Destination, c.Inputs...)
 	if err != nil {

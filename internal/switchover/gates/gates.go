@@ -56,9 +56,9 @@ type Options struct {
 	TwoSites bool
 	Seats    seatnote.Reader
 	// ACLs compares the mirror's ACLs on both clusters.
-	ACLs func(ctx context.Context, mirror string) (*control.ACLs, error)
+	ACLs func(ctx context.Context, mirror string) (*control.ACLDiff, error)
 	// Topics lists the topics that, as far as this instance knows, are not being mirrored.
-	Topics []control.Topic
+	Topics []control.UnmirroredTopic
 	// Groups returns the status of the groups' offsets that this instance copies.
 	Groups func(keep func(mirror, group, topic string) bool) []control.Group
 }

@@ -229,7 +229,7 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 func (s *checker) checkRefusedOffsets(f *findings, group func(string) bool) {
 	var refused []string
 	for _, g := range s.Groups(func(m, name, _ string) bool { return m == s.Mirror && group(name) }) {
-		if g.State == control.GroupDeniedHere || g.State == control.GroupRefused {
+		if g.State == control.GroupDeniedAtDestination || g.State == control.GroupRefused {
 			refused = append(refused, quoted(g.Group))
 		}
 	}

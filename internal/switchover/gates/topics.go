@@ -72,7 +72,7 @@ func (s *checker) isNewPartition(topic string, partition int32) bool {
 // have left the destination without a planned switch (Unfenced), the topic may have diverged records, and then needs an operator's
 // failback. A switch would find that out only while clients wait.
 func (s *checker) mayNeedFailback(topic string) bool {
-	judged := slices.ContainsFunc(s.Topics, func(t control.Topic) bool { return t.Mirror == s.Mirror && t.Topic == topic })
+	judged := slices.ContainsFunc(s.Topics, func(t control.UnmirroredTopic) bool { return t.Mirror == s.Mirror && t.Topic == topic })
 	if !s.Unfenced || judged {
 		return false // There are no diverged records, or the mirror's status already has a result for the topic.
 	}

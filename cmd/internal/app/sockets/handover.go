@@ -17,15 +17,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// A hand-over is one connection from the new process to the old one:
+// A handover of the listening sockets uses one connection from the new process to the old process:
 //
 //  1. The old process sends msgSocket with each descriptor, then msgEnd.
-//  2. The new process prepares itself and sends its instance id and a newline. If
-//     it fails before that, the old process goes on as if nothing had happened.
+//  2. The new process prepares itself, and sends its instance id and a newline. If it fails before that, the old process continues as if
+//     nothing had happened.
 //  3. The old process ends its work and closes the connection.
-//  4. The new process begins to accept.
+//  4. The new process begins to accept connections.
 //
-// So the two never work at the same time, and may share an instance id.
+// So the two processes never work at the same time, and may share an instance id.
 const (
 	msgSocket = 'S'
 	msgEnd    = 'E'
@@ -33,8 +33,8 @@ const (
 	exchangeTimeout = 10 * time.Second
 )
 
-// meetPredecessor fetches the old process's sockets, once. s.mu is held.
-func (s *Set) meetPredecessor() error {
+// fetchFromPredecessor receives the old process's sockets, unless they have been received already. The caller must hold s.mu.
+func (s *Set) fetchFromPredecessor() error {
 	if s.predecessor != nil {
 		return nil
 	}
@@ -75,16 +75,16 @@ func receive(c *net.UnixConn) (fds []int, _ error) {
 	return fds, errors.New("what listens there is not Lockstep")
 }
 
-// Succeeds reports whether Listen took sockets from a process that still serves.
-func (s *Set) Succeeds() bool {
+// HasPredecessor reports whether Listen has received sockets from an old process that is still serving.
+func (s *Set) HasPredecessor() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.predecessor != nil
 }
 
-// Relieve tells the old process to end and waits until it has, or until ctx ends.
-// Without an old process it returns at once.
-func (s *Set) Relieve(ctx context.Context, instance string) {
+// EndPredecessor tells the old process to end, and waits until that process has ended or ctx ends. If there is no old process, it returns
+// at once.
+func (s *Set) EndPredecessor(ctx context.Context, instance string) {
 	s.mu.Lock()
 	c := s.predecessor
 	s.predecessor = nil
@@ -101,9 +101,8 @@ func (s *Set) Relieve(ctx context.Context, instance string) {
 	}
 }
 
-// AwaitSuccessor offers the sockets until a new process is ready to take over, and
-// returns that one's instance id. The caller must then end its work and call
-// Close. ok is false when ctx has ended or there is no hand-over socket.
+// AwaitSuccessor offers the sockets to new processes until one is ready to take over, and returns the new process's instance id. The caller
+// must then end its work and call Close. ok is false if ctx has ended, or if there is no handover socket.
 func (s *Set) AwaitSuccessor(ctx context.Context) (instance string, ok bool) {
 	if s.o.Handover == "" {
 		return "", false
@@ -118,7 +117,7 @@ func (s *Set) AwaitSuccessor(ctx context.Context) (instance string, ok bool) {
 	defer context.AfterFunc(ctx, func() { _ = ln.Close() })()
 	for ctx.Err() == nil {
 		c, err := ln.AcceptUnix()
-		if err != nil { // closed, or out of descriptors
+		if err != nil { // The listener is closed, or the process has run out of descriptors.
 			backoff.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
@@ -135,8 +134,8 @@ func (s *Set) AwaitSuccessor(ctx context.Context) (instance string, ok bool) {
 	return "", false
 }
 
-// Awaited reports whether a new process has the sockets and waits for Close.
-func (s *Set) Awaited() bool {
+// HasSuccessor reports whether a new process has received the sockets and is waiting for Close.
+func (s *Set) HasSuccessor() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.successor != nil
@@ -158,7 +157,7 @@ func (s *Set) offer(ctx context.Context, c *net.UnixConn) (instance string, _ er
 func (s *Set) send(c *net.UnixConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, k := range s.held {
+	for _, k := range s.sockets {
 		if _, _, err := c.WriteMsgUnix([]byte{msgSocket}, unix.UnixRights(k.fd), nil); err != nil {
 			return err
 		}
@@ -167,9 +166,8 @@ func (s *Set) send(c *net.UnixConn) error {
 	return err
 }
 
-// listenPrivately listens on a Unix socket that only this user can connect to, in
-// place of an earlier one. Whoever connects gets the clients' ports, so the socket
-// is made in a private folder and moved to path once its mode is set.
+// listenPrivately listens on a Unix socket at path, and replaces any earlier socket there. Only this user may connect, because a process
+// that connects gets the clients' ports. So the socket is created in a private folder, and is moved to path after its mode has been set.
 func listenPrivately(path string) (*net.UnixListener, error) {
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() != fs.ModeSocket {
 		return nil, fmt.Errorf("%s exists and is not a socket", path)

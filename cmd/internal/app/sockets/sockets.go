@@ -19,41 +19,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Options of Open. With the zero value a Set only binds.
+// Options tells [Open] from where listening sockets can be inherited: from systemd, or from the process that this one replaces. With the
+// zero value, a [Set] only binds new sockets.
 type Options struct {
 	Systemd Systemd
-	// Handover is the path of the Unix socket on which one process passes its
-	// sockets to the next; empty: none.
+	// Handover is the path of the Unix socket over which a process passes its listening sockets to its successor. If the path is empty,
+	// there is no handover.
 	Handover string
 }
 
-// Set holds the listening sockets of a process. It is safe for concurrent use.
+// Set holds the listening sockets of a process, and keeps them open so that they can be passed on to the next process at a restart. It is
+// safe for concurrent use.
 type Set struct {
 	o   Options
 	log *slog.Logger
 
 	mu          sync.Mutex
-	held        []*socket
-	offered     []*socket // by the predecessor, and not asked for so far
+	sockets     []*socket
+	offered     []*socket // sockets that the old process has sent, and that Listen has not needed yet
 	predecessor *net.UnixConn
 	successor   *net.UnixConn
 }
 
-// socket is a bare descriptor, because os.File.Fd may switch off the non-blocking
-// mode that all copies of a socket share.
+// socket is one listening TCP socket that a [Set] keeps open. It holds a bare file descriptor instead of an os.File, because os.File.Fd may
+// switch off the non-blocking mode that all copies of a socket share.
 type socket struct {
-	fd   int
-	addr *net.TCPAddr
-	used bool // Listen has returned it
-	lent bool // and that listener is open
-	kept bool // systemd has a copy
+	fd           int
+	addr         *net.TCPAddr
+	used         bool // Listen has returned a listener for this socket
+	listenerOpen bool // the listener that Listen returned is still open
+	inSystemd    bool // systemd has a copy of the descriptor
 }
 
-// Open takes over the sockets that systemd has passed.
+// Open returns a Set that contains the sockets that systemd has passed to the process.
 func Open(o Options, log *slog.Logger) *Set {
-	s := &Set{o: o, log: log, held: adopt(o.Systemd.Sockets)}
-	for _, k := range s.held {
-		k.kept = true
+	s := &Set{o: o, log: log, sockets: adopt(o.Systemd.Sockets)}
+	for _, k := range s.sockets {
+		k.inSystemd = true
 	}
 	return s
 }
@@ -90,7 +92,8 @@ func (k *socket) listener() (net.Listener, error) {
 	return net.FileListener(f)
 }
 
-// boundTo matches the sockets with this address. Go binds 0.0.0.0 as [::].
+// boundTo returns a function that reports whether a socket is bound to the address want. All unspecified IP addresses are treated as equal,
+// because Go binds 0.0.0.0 as [::].
 func boundTo(want *net.TCPAddr) func(*socket) bool {
 	all := func(ip net.IP) bool { return ip == nil || ip.IsUnspecified() }
 	return func(k *socket) bool {
@@ -101,8 +104,8 @@ func boundTo(want *net.TCPAddr) func(*socket) bool {
 	}
 }
 
-// Listen is net.Listen for TCP. The socket stays open in the Set when the listener
-// is closed, and the next Listen on its address returns it again.
+// Listen works like net.Listen for TCP. When the listener is closed, its socket stays open in the Set, and the next Listen on the same
+// address reuses the socket.
 func (s *Set) Listen(network, address string) (net.Listener, error) {
 	want, err := net.ResolveTCPAddr(network, address)
 	if err != nil || want.Port == 0 {
@@ -111,16 +114,16 @@ func (s *Set) Listen(network, address string) (net.Listener, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var k *socket
-	if i := slices.IndexFunc(s.held, boundTo(want)); i >= 0 {
-		k = s.held[i]
+	if i := slices.IndexFunc(s.sockets, boundTo(want)); i >= 0 {
+		k = s.sockets[i]
 	} else {
 		k, err = s.obtain(want)
 		if err != nil {
 			return nil, err
 		}
-		s.held = append(s.held, k)
+		s.sockets = append(s.sockets, k)
 	}
-	if k.lent {
+	if k.listenerOpen {
 		return nil, fmt.Errorf("listen on %s twice: %w", address, syscall.EADDRINUSE)
 	}
 	ln, err := k.listener()
@@ -128,35 +131,36 @@ func (s *Set) Listen(network, address string) (net.Listener, error) {
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
 	k.used = true
-	k.lent = true
-	return &loan{Listener: ln, giveBack: sync.OnceFunc(func() {
+	k.listenerOpen = true
+	return &setListener{Listener: ln, onClose: sync.OnceFunc(func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		k.lent = false
+		k.listenerOpen = false
 	})}, nil
 }
 
-// loan is a listener on a socket of a Set.
-type loan struct {
+// setListener is the net.Listener that [Set.Listen] returns. Closing the listener leaves its socket open in the [Set], and makes the socket
+// available for the next Listen.
+type setListener struct {
 	net.Listener
-	giveBack func()
+	onClose func()
 }
 
-func (l *loan) Close() error {
-	l.giveBack()
+func (l *setListener) Close() error {
+	l.onClose()
 	return l.Listener.Close()
 }
 
-// obtain binds the address, or takes it from the process that has it. Binding
-// comes first, because a predecessor in another network namespace has sockets with
-// the same addresses that are of no use here.
+// obtain binds a socket to the address. If the address is in use, obtain gets the socket from the old process. Binding is tried first,
+// because an old process in another network namespace has sockets with the same addresses, which are useless to this process.
 func (s *Set) obtain(want *net.TCPAddr) (*socket, error) {
 	k, err := bind(want)
 	if !errors.Is(err, syscall.EADDRINUSE) {
 		return k, err
 	}
 	if s.drop(func(k *socket) bool { return !k.used && k.addr.Port == want.Port }) {
-		// The configured host has changed. systemd closes its copy in its own time.
+		// systemd has passed a socket with this port but another host, so the configured host has changed. systemd closes its copy
+		// asynchronously, so the bind is retried.
 		for try := 0; try < 100 && errors.Is(err, syscall.EADDRINUSE); try++ {
 			time.Sleep(10 * time.Millisecond)
 			k, err = bind(want)
@@ -169,7 +173,7 @@ func (s *Set) obtain(want *net.TCPAddr) (*socket, error) {
 	if s.o.Handover == "" {
 		return nil, err
 	}
-	if e := s.meetPredecessor(); e != nil {
+	if e := s.fetchFromPredecessor(); e != nil {
 		return nil, fmt.Errorf("%w, and no process hands it over at %s: %w", err, s.o.Handover, e)
 	}
 	i := slices.IndexFunc(s.offered, boundTo(want))
@@ -198,57 +202,56 @@ func bind(addr *net.TCPAddr) (*socket, error) {
 	return k, err
 }
 
-// drop closes the matching sockets, here and in systemd's store, and reports
-// whether there were any.
+// drop closes the matching sockets and removes them from systemd's file descriptor store. It reports whether any socket matched.
 func (s *Set) drop(match func(*socket) bool) bool {
-	n := len(s.held)
-	s.held = slices.DeleteFunc(s.held, func(k *socket) bool {
+	n := len(s.sockets)
+	s.sockets = slices.DeleteFunc(s.sockets, func(k *socket) bool {
 		if !match(k) {
 			return false
 		}
 		s.log.Info("systemd passed a socket that the configuration does not name: it is closed", "address", k.addr.String())
-		_ = s.o.Systemd.remove(k) // a socket unit's socket is not in the store
+		_ = s.o.Systemd.remove(k) // The error is ignored, because a socket from a socket unit is not in the store.
 		k.close()
 		return true
 	})
-	return len(s.held) < n
+	return len(s.sockets) < n
 }
 
-// Settle is called after the last Listen. It closes the sockets that were not
-// asked for, and stores the new ones with systemd.
-func (s *Set) Settle() {
+// FinishListening must be called after the last Listen. It closes the inherited sockets that no Listen has used, and puts the new sockets
+// into systemd's file descriptor store.
+func (s *Set) FinishListening() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.drop(func(k *socket) bool { return !k.used })
 	closeAll(&s.offered)
-	for _, k := range s.held {
-		if k.kept || s.o.Systemd.Notify == "" {
+	for _, k := range s.sockets {
+		if k.inSystemd || s.o.Systemd.Notify == "" {
 			continue
 		}
 		if err := s.o.Systemd.store(k); err != nil {
 			s.log.Warn("systemd does not keep the listening sockets, so a restart will refuse connections", "err", err)
 			return
 		}
-		k.kept = true
+		k.inSystemd = true
 	}
 }
 
-// Kept reports whether systemd keeps sockets open after this process has ended.
-func (s *Set) Kept() bool {
+// KeptBySystemd reports whether systemd keeps sockets open after this process has ended.
+func (s *Set) KeptBySystemd() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.held, func(k *socket) bool { return k.kept })
+	return slices.ContainsFunc(s.sockets, func(k *socket) bool { return k.inSystemd })
 }
 
-// Release closes the Set's copies, so that each port closes with its listener.
+// Release closes the Set's own descriptors, so that each port closes as soon as its listener is closed.
 func (s *Set) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	closeAll(&s.held)
+	closeAll(&s.sockets)
 	closeAll(&s.offered)
 }
 
-// Close is Release, and lets the successor begin to serve.
+// Close calls Release, and then lets a waiting new process begin to serve.
 func (s *Set) Close() {
 	s.Release()
 	s.mu.Lock()

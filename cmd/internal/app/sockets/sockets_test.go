@@ -90,8 +90,8 @@ func TestStore(t *testing.T) {
 	old := open(t, Options{Systemd: Systemd{Notify: path}})
 	require.NoError(t, listen(t, old, ports.Addr(0)).Close())
 	require.NoError(t, listen(t, old, ports.Addr(1)).Close())
-	old.Settle()
-	require.True(t, old.Kept())
+	old.FinishListening()
+	require.True(t, old.KeptBySystemd())
 	require.Regexp(t, `^FDSTORE=1\nFDNAME=127.0.0.1_\d+$`, message())
 	second := message()[len("FDSTORE=1"):]
 	old.Close()
@@ -99,7 +99,7 @@ func TestStore(t *testing.T) {
 	arrives := connect(t, ports.Addr(0))
 	next := open(t, Options{Systemd: Systemd{Notify: path, Sockets: stored}})
 	arrives(listen(t, next, ports.Addr(0)))
-	next.Settle()
+	next.FinishListening()
 	require.Equal(t, "FDSTOREREMOVE=1"+second, message(), "the port that is no longer configured")
 }
 
@@ -118,7 +118,7 @@ func TestHandover(t *testing.T) {
 
 	unrelated := open(t, o)
 	listen(t, unrelated, ports.Addr(1))
-	require.False(t, unrelated.Succeeds())
+	require.False(t, unrelated.HasPredecessor())
 
 	failed := open(t, o)
 	require.NoError(t, listen(t, failed, ports.Addr(0)).Close())
@@ -128,7 +128,7 @@ func TestHandover(t *testing.T) {
 	next := open(t, o)
 	taken := listen(t, next, ports.Addr(0))
 	relieved, done := context.WithCancel(t.Context())
-	go func() { defer done(); next.Relieve(t.Context(), "next") }()
+	go func() { defer done(); next.EndPredecessor(t.Context(), "next") }()
 	require.Equal(t, "next", <-successor)
 	require.NoError(t, ln.Close())
 	old.Release()

@@ -9,12 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Systemd is what the service manager gives a process. It passes sockets from a
-// socket unit and from the service's file descriptor store in the same way
-// (sd_listen_fds(3)). The store needs no list of ports in a unit file.
+// Systemd holds the listening sockets that systemd has passed to the process, and the address at which systemd accepts sockets to keep
+// across a restart. systemd passes the sockets of a socket unit and those of the service's file descriptor store in the same way
+// (sd_listen_fds(3)). The store has the advantage that no unit file must list the ports.
 type Systemd struct {
-	Sockets []int  // descriptors
-	Notify  string // address that takes sockets into the store (sd_notify(3)); empty: none
+	Sockets []int // file descriptors
+	// Notify is the address to which sockets are sent for systemd's file descriptor store (sd_notify(3)). It is empty if there is none.
+	Notify string
 }
 
 const (
@@ -34,7 +35,7 @@ func FromEnvironment() Systemd {
 	return d
 }
 
-// name is the socket's name in the store, which must have no colon.
+// name returns the socket's name in systemd's file descriptor store. The name must not contain a colon.
 func (k *socket) name() string { return strings.ReplaceAll(k.addr.String(), ":", "_") }
 
 func (d Systemd) store(k *socket) error {

@@ -23,7 +23,7 @@ const cellWidth, cellHeight, margin = 9, 19, 18
 func main() {
 	var out bytes.Buffer
 	err := demo.Run(context.Background(), demo.Options{
-		Out: &out, Screen: true, Colour: true, Port: 19092, Duration: time.Minute, Look: app.Look,
+		Out: &out, Screen: true, Colour: true, Port: 19092, Duration: time.Minute, Look: app.EmbedProxy,
 		Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
 			return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
 		},

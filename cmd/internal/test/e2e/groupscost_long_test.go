@@ -85,5 +85,5 @@ func TestGroupsCost(t *testing.T) {
 		s.arrives(name(i), parts, at)
 	}
 	measure("polling, the same 100 groups up to once a second", func() { moving(100, 100) })
-	measure("stop", func() { require.Equal(t, groups, s.report(l, 0, "stop", "--topic", topic).InStep) })
+	measure("stop", func() { require.Equal(t, groups, s.report(l, 0, "stop", "--topic", topic).InSync) })
 }

@@ -244,9 +244,9 @@ func (s *groupSite) lingering() {
 	require.NoError(t, err)
 	require.Equal(t, "m742", got[topic][0].Metadata)
 	s.relay.OnRequest(nil)
-	moved := []control.GroupOffset{{Group: "linger-live", Topic: topic, SourceOffset: 742, DestinationOffset: 400, State: "moved_here"}}
+	moved := []control.UnsyncedOffset{{Group: "linger-live", Topic: topic, SourceOffset: 742, DestinationOffset: 400, State: "moved_here"}}
 	r := s.report(l, 0, "failover", "--cluster", e2e.Standby, "--topic", topic)
-	require.Equal(t, 2, r.InStep)
+	require.Equal(t, 2, r.InSync)
 	require.Equal(t, moved, r.Offsets)
 
 	// Commits on the source after the stop come only on demand, and never reach into local records.
@@ -254,12 +254,12 @@ func (s *groupSite) lingering() {
 	s.commit("linger-none", topic, 1, 900)
 	until(s.ctx, t, "an answer of the source", func() bool {
 		r = s.report(l, 1, "groups", "sync", "--cluster", e2e.Standby, "--topic", topic)
-		return r.Asked
+		return r.SourceResponded
 	})
 	require.Equal(t, moved, r.Offsets)
 	s.arrives("linger-none", 1, 800)
 	require.True(t, s.stands("linger-live", 1, 400))
-	require.Equal(t, 1, s.report(l, 0, "groups", "sync", "--cluster", e2e.Standby, "--topic", topic, "--group", "linger-live", "--force").InStep)
+	require.Equal(t, 1, s.report(l, 0, "groups", "sync", "--cluster", e2e.Standby, "--topic", topic, "--group", "linger-live", "--force").InSync)
 	require.True(t, s.stands("linger-live", 1, 742))
 }
 
@@ -310,7 +310,7 @@ func (s *groupSite) outputFirst() {
 	l.CLI(s.ctx, "stop", "--regex", "pipe.*", "--now")
 	r := s.report(l, 1, "groups", "sync", "--topic", in)
 	require.Len(t, r.Offsets, parts)
-	require.Equal(t, control.GroupOffset{
+	require.Equal(t, control.UnsyncedOffset{
 		Group:             group,
 		Topic:             in,
 		SourceOffset:      20,
@@ -318,7 +318,7 @@ func (s *groupSite) outputFirst() {
 		State:             "output_behind",
 	}, r.Offsets[0])
 	require.True(t, s.stands(group, parts, 10))
-	require.Equal(t, 1, s.report(fleet[1], 0, "groups", "sync", "--topic", in, "--force").InStep)
+	require.Equal(t, 1, s.report(fleet[1], 0, "groups", "sync", "--topic", in, "--force").InSync)
 	require.True(t, s.stands(group, parts, 20))
 }
 

@@ -96,7 +96,7 @@ type killedRound struct {
 		Groups     control.GroupReport
 		Partitions []struct {
 			Left   ledger.Left
-			Report control.Report
+			Report control.Completeness
 		}
 	}
 }
@@ -217,7 +217,7 @@ func (r *killedRound) judgeRecords() {
 		r.sum.oldestLost = max(r.sum.oldestLost, r.killed.Sub(a.At).Round(time.Millisecond))
 		require.LessOrEqual(t, r.killed.Sub(a.At), recordsWithin, "%+v is missing", a)
 		rep := r.stop.Partitions[a.Partition].Report
-		require.True(t, a.Offset < rep.SourceEnd || a.At.After(rep.Heard.Add(-answerInFlight)),
+		require.True(t, a.Offset < rep.SourceEnd || a.At.After(rep.AsOf.Add(-answerInFlight)),
 			"%+v is missing, and the report rules that out: %+v", a, rep)
 	}
 }
@@ -228,7 +228,7 @@ func (r *killedRound) judgeReport() {
 	require.False(t, r.stop.Complete, "the source was not asked")
 	for p, part := range r.stop.Partitions {
 		left, rep := part.Left, part.Report
-		require.False(t, rep.Asked || rep.Complete || rep.Heard.IsZero(), "%+v", rep)
+		require.False(t, rep.SourceResponded || rep.Complete || rep.AsOf.IsZero(), "%+v", rep)
 		require.Equal(t, rep.SourceEnd-left.Offset, rep.Missing)
 		want, open := map[int64]string{}, map[int64][]*kgo.Record{}
 		for _, rec := range r.sourceLog(int32(p), rep.SourceEnd)[:left.Offset] {
@@ -290,17 +290,17 @@ func (r *killedRound) judgeGroups() {
 			continue
 		}
 		back = max(back, r.killed.Sub(a.At).Round(time.Millisecond))
-		named := slices.ContainsFunc(rep.Offsets, func(o control.GroupOffset) bool {
+		named := slices.ContainsFunc(rep.Offsets, func(o control.UnsyncedOffset) bool {
 			return o.Group == a.Client && o.Partition == a.Partition
 		})
-		assert.True(t, named || a.At.After(rep.Heard.Add(-answerInFlight)), "%+v is missing, and the report rules that out", a)
+		assert.True(t, named || a.At.After(rep.LastResponse.Add(-answerInFlight)), "%+v is missing, and the report rules that out", a)
 	}
 	t.Logf("groups are at most %v back", back)
 	r.sum.groupsBack = max(r.sum.groupsBack, back)
 	require.LessOrEqual(t, back, groupsWithin)
-	require.False(t, rep.Asked)
+	require.False(t, rep.SourceResponded)
 	require.Zero(t, rep.Unknown)
-	require.Equal(t, killedGroups, rep.InStep+rep.NotInStep)
+	require.Equal(t, killedGroups, rep.InSync+rep.NotInSync)
 	for _, o := range rep.Offsets {
 		require.Equal(t, places[o.Group][o.Partition].At, o.DestinationOffset)
 	}

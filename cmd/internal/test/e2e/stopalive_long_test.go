@@ -66,7 +66,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 		s.waitGauge("lag_known", "s-deleted", 0)
 		r := s.report("--topic", "s-deleted")
 		require.False(t, r.Complete)
-		require.Equal(t, "the source no longer has the partition; its records are kept here", r.Partitions[0].Left.Why)
+		require.Equal(t, "the source no longer has the partition; its records are kept here", r.Partitions[0].LastFailover.Why)
 	})
 	s.run("frozen", func(t *testing.T, s stopSite) {
 		s.mirrored("s-frozen", 1, 10)
@@ -91,8 +91,8 @@ func TestStopWithTroubledSource(t *testing.T) {
 		_, last := s.failsOver("stop", "--topic", "s-half")
 		require.Regexp(t, `This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
 		r := s.report("--topic", "s-half")
-		require.EqualValues(t, 4-len(s.dump(s.Bootstrap(), "s-half", 0)), r.Partitions[0].Verdict.Missing)
-		require.Equal(t, []bool{true, false}, []bool{r.Partitions[0].Verdict.Asked, r.Partitions[1].Verdict.Asked})
+		require.EqualValues(t, 4-len(s.dump(s.Bootstrap(), "s-half", 0)), r.Partitions[0].Completeness.Missing)
+		require.Equal(t, []bool{true, false}, []bool{r.Partitions[0].Completeness.SourceResponded, r.Partitions[1].Completeness.SourceResponded})
 	})
 }
 
@@ -140,7 +140,7 @@ func TestLateBelowTheStop(t *testing.T) {
 	s.Lockstep = e2e.Start(t, &binary, e2e.Setup{Older: e2e.WithoutFront, Source: s.src, Destination: s.dst, Include: []string{uleTopic}})
 	beforeLoss(ctx, t, s.src)
 	s.WaitCaughtUp(ctx, uleTopic, 1)
-	require.EqualValues(t, 10, s.report("--all").Partitions[0].Left.Offset)
+	require.EqualValues(t, 10, s.report("--all").Partitions[0].LastFailover.Offset)
 	lose(ctx, t, s.src)
 	s.waitGauge("late_records", uleTopic, 3)
 	all, _ := s.says("late")

@@ -141,7 +141,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 	s.send(s.producer(), topic, 0, "after", 24_830) // more than one transaction of an append holds
 	r := s.report("--topic", topic)
 	require.False(t, r.Complete)
-	kept := r.Partitions[0].Left.Offset
+	kept := r.Partitions[0].LastFailover.Offset
 	require.GreaterOrEqual(t, kept, before)
 	n := end(s.ctx, t, s.src.Bootstrap(), topic) - kept
 
@@ -183,7 +183,7 @@ func stopNow(t *testing.T, s stopSite) {
 	s.waitGauge("lag_records", topic, 2)
 	_, last := s.failsOver("stop", "--topic", topic, "--now")
 	require.Regexp(t, `^Not here: at least 2 offsets of the source\. This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
-	require.WithinRange(t, s.report("--topic", topic).Partitions[0].Left.Heard,
+	require.WithinRange(t, s.report("--topic", topic).Partitions[0].LastFailover.Heard,
 		began, written, "the time is before the records that are not here")
 	require.Len(t, s.dump(s.Bootstrap(), topic, 0), 102)
 	all, _ := s.says("late", "export", "--topic", topic)
@@ -256,10 +256,10 @@ func stopDeadSource(t *testing.T, s stopSite) {
 	var got struct{ Mirrors []control.MirrorStatus }
 	until(s.ctx, t, "the source is away", func() bool {
 		_, body, err := s.Get(s.ctx, "/v1/mirrors")
-		return err == nil && json.Unmarshal([]byte(body), &got) == nil && len(got.Mirrors) == 1 && got.Mirrors[0].SourceAway != nil
+		return err == nil && json.Unmarshal([]byte(body), &got) == nil && len(got.Mirrors) == 1 && got.Mirrors[0].SourceUnreachableSince != nil
 	})
 	t.Logf("MEASURED: the lag was unknown %v after the kill, and the source away after %v", noticed.Sub(killed), time.Since(killed))
-	require.WithinRange(t, *got.Mirrors[0].SourceAway, alive, noticed, "away since it was last heard")
+	require.WithinRange(t, *got.Mirrors[0].SourceUnreachableSince, alive, noticed, "away since it was last heard")
 	require.EqualValues(t, -1, got.Mirrors[0].Lag)
 	_, body, err := s.Get(s.ctx, "/v1/status")
 	require.NoError(t, err)
@@ -271,7 +271,7 @@ func stopDeadSource(t *testing.T, s stopSite) {
 	_, last := s.failsOver("stop", "--topic", topic)
 	t.Logf("MEASURED: the stop took %v", time.Since(began))
 	require.Regexp(t, `^This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
-	v := s.report("--topic", topic).Partitions[0].Verdict
-	require.WithinRange(t, v.Heard, alive, noticed)
-	require.Equal(t, control.Report{Heard: v.Heard, SourceEnd: 102}, *v)
+	v := s.report("--topic", topic).Partitions[0].Completeness
+	require.WithinRange(t, v.AsOf, alive, noticed)
+	require.Equal(t, control.Completeness{AsOf: v.AsOf, SourceEnd: 102}, *v)
 }

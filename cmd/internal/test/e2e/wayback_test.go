@@ -66,7 +66,7 @@ func TestWayBackAfterAnOutage(t *testing.T) {
 		return code == 0
 	})
 	a.Verb(ctx, &preview, "start", "--mirror", "dc1", "--all", "--dry-run")
-	require.Equal(t, []control.Cut{{Topic: old, From: 1, Offsets: 1}}, preview.Cuts)
+	require.Equal(t, []control.Truncation{{Topic: old, From: 1, Offsets: 1}}, preview.Truncations)
 	out, code := a.CLI(ctx, "switch", "--mirror", "dc1", "--source-lost")
 	require.Equal(t, 1, code)
 	require.Contains(t, out, "both clusters would take writes")

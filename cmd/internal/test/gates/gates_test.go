@@ -54,7 +54,7 @@ type rig struct {
 	stale    bool
 	others   []completeness.Topic
 	progress verdict.Progress
-	acls     control.ACLs
+	acls     control.ACLDiff
 	synced   []control.Group
 	begun    []int64     // where the copy of each partition has begun
 	rows     []needs.Row // what the fronts have seen
@@ -207,7 +207,7 @@ func newRig(t testing.TB, partitions int32) *rig {
 		},
 		Config: &mirror, Ledger: r, Clients: r,
 		Listeners: []config.Listener{{}, {FrontMirror: "dc1", BrokerPorts: config.PortRange{First: 100, Last: 101}}},
-		ACLs:      func(context.Context, string) (*control.ACLs, error) { return &r.acls, nil },
+		ACLs:      func(context.Context, string) (*control.ACLDiff, error) { return &r.acls, nil },
 		Groups:    func(func(_, _, _ string) bool) []control.Group { return r.synced },
 	}
 	r.ids = ledger.TopicIDs{Own: r.dst.TopicInfo("orders").TopicID, Shown: r.src.TopicInfo("orders").TopicID}
@@ -324,14 +324,14 @@ func TestGates(t *testing.T) {
 		{"partitions", no, "follow a command", func(r *rig) { r.parts[1].Command = &ledger.Command{Seq: 1} }},
 		{"partitions", no, "orders2-0 is in a topic that can't be mirrored", func(r *rig) {
 			r.create("orders2")
-			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "it has records here"}}
+			r.Topics = []control.UnmirroredTopic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "it has records here"}}
 		}},
 		{"partitions", ok, "every partition is MIRRORING", func(r *rig) {
-			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders", State: "FAILED", Text: "connection refused", Passing: true}}
+			r.Topics = []control.UnmirroredTopic{{Mirror: "dc1", Topic: "orders", State: "FAILED", Text: "connection refused", Passing: true}}
 		}},
 		{"partitions", no, "orders2-0 is being set up: wait", func(r *rig) {
 			r.create("orders2")
-			r.Topics = []control.Topic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "connection refused", Passing: true}}
+			r.Topics = []control.UnmirroredTopic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "connection refused", Passing: true}}
 		}},
 		{"other topics", warning, "topic orders2 is not mirrored, because Lockstep's user may not describe it", func(r *rig) {
 			r.others = []completeness.Topic{{Name: "orders2", Denied: true}}

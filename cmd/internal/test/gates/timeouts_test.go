@@ -22,7 +22,7 @@ func TestGatesWithoutAnAnswerAdviseNoRights(t *testing.T) {
 				f.ControlKey(key.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) { f.KeepControl(); return nil, nil, true })
 			}
 		}
-		r.ACLs = func(ctx context.Context, _ string) (*control.ACLs, error) {
+		r.ACLs = func(ctx context.Context, _ string) (*control.ACLDiff, error) {
 			<-ctx.Done()
 			return nil, errors.New("the source's rules are unknown")
 		}

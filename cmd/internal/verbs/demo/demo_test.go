@@ -22,7 +22,7 @@ func options(t *testing.T, out io.Writer) Options {
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	return Options{
-		Out: out, Port: ports.First + 1, Look: app.Look,
+		Out: out, Port: ports.First + 1, Look: app.EmbedProxy,
 		Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
 			return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
 		},

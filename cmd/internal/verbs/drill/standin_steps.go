@@ -150,7 +150,7 @@ func (d *drill) command(ctx context.Context, r control.Request) (*control.Result
 func (d *drill) stop(ctx context.Context) (string, error) {
 	var res *control.Result
 	err := d.underLoad(ctx, func() (err error) {
-		res, err = d.command(ctx, control.Request{Verb: control.Stop, Now: true})
+		res, err = d.command(ctx, control.Request{Verb: control.Failover, Now: true})
 		return err
 	})
 	if err != nil {
@@ -158,13 +158,13 @@ func (d *drill) stop(ctx context.Context) (string, error) {
 	}
 	for _, o := range res.Partitions {
 		l := d.logs.of(o.Topic, o.Partition.Partition)
-		if o.Left == nil || o.Left.Offset < l.shown {
+		if o.LastFailover == nil || o.LastFailover.Offset < l.shown {
 			return "", fmt.Errorf("%s: the failover has not kept the %d records that readers were shown", l, l.shown)
 		}
-		if end := d.released(l); o.Left.Offset < end {
+		if end := d.released(l); o.LastFailover.Offset < end {
 			return "", fmt.Errorf("%s: the failover has not kept the %d records that zero_loss had called safe", l, end)
 		}
-		l.stop = o.Left.Offset
+		l.stop = o.LastFailover.Offset
 	}
 	return plural.Of(len(d.logs), "stand-in partition") + " STOPPED while the source took writes", nil
 }
@@ -228,13 +228,13 @@ func (d *drill) failBack(ctx context.Context) (string, error) {
 	if err := d.produce(ctx, 2); err != nil {
 		return "", err
 	}
-	res, err := d.command(ctx, control.Request{Verb: control.Start})
+	res, err := d.command(ctx, control.Request{Verb: control.Failback})
 	if err != nil {
 		return "", err
 	}
 	for _, o := range res.Partitions {
-		if l := d.logs.of(o.Topic, o.Partition.Partition); o.Cut == nil || o.Cut.From != l.stop || o.Cut.End != l.stop+1 {
-			return "", fmt.Errorf("%s: the failback should have cut offset %d and nothing else, but its cut is %+v", l, l.stop, o.Cut)
+		if l := d.logs.of(o.Topic, o.Partition.Partition); o.Truncation == nil || o.Truncation.From != l.stop || o.Truncation.End != l.stop+1 {
+			return "", fmt.Errorf("%s: the failback should have cut offset %d and nothing else, but its cut is %+v", l, l.stop, o.Truncation)
 		}
 	}
 	return fmt.Sprintf("the failback cut the %s written here, and the mirror caught up", plural.Of(len(d.logs), "record")), d.caughtUp(ctx)

@@ -86,7 +86,7 @@ func startStandIn(t *testing.T, name, host string) *standIn {
 	var health net.Listener
 	server, err := admin.New(admin.Options{Address: host + ":0", HealthAddress: host + ":0", Ready: func() error {
 		if s.ending.Load() {
-			return admin.ErrEnding
+			return admin.ErrShuttingDown
 		}
 		return nil
 	}, Listen: func(network, address string) (_ net.Listener, err error) {
