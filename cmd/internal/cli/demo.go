@@ -30,7 +30,7 @@ The exit code is 1 if a record has changed or moved, or was lost, or if one was 
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			width, height := terminalSize(cmd.OutOrStdout())
 			o := demo.Options{
-				Out: cmd.OutOrStdout(), Port: port, Look: app.EmbedProxy, Colour: os.Getenv("NO_COLOR") == "",
+				Out: cmd.OutOrStdout(), Port: port, ClientOptions: app.EmbedProxy, Colour: os.Getenv("NO_COLOR") == "",
 				Screen: width >= demo.Width && height >= demo.Height && os.Getenv("TERM") != "dumb",
 				Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
 					return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})

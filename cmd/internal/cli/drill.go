@@ -27,7 +27,7 @@ import (
 type drillFlags struct {
 	to    target
 	parts partitionFlags
-	where verify.Where
+	where verify.Endpoint
 	opts  drill.Options // only the fields that flags set
 	json  bool
 }
@@ -91,7 +91,7 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	}
 	o.By = whoAmI()
 	o.Command = drillVerbs(api)
-	o.Troubles = troublesOf(api, o.Mirror)
+	o.Problems = troublesOf(api, o.Mirror)
 	o.Progress = func(s ledger.DrillStep, commands problem.Commands) {
 		if !d.json {
 			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed],

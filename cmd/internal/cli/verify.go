@@ -29,7 +29,7 @@ const exitNotCompared = 2
 type verifyFlags struct {
 	config string
 	sel    selection
-	where  verify.Where
+	where  verify.Endpoint
 	opts   verify.Options // only the fields that flags set
 	rate   config.Bytes
 	quiet  bool
@@ -83,7 +83,7 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 	f.BoolVar(&v.opts.CaughtUp, "caught-up", false, "compare up to the source's end: a destination that lags is different")
 	f.IntVar(&v.opts.MaxKeys, "max-keys", 1_000_000,
 		"most keys of a compacted partition in memory; if there are more, it is read several times")
-	f.DurationVar(&v.opts.Patience, "patience", 30*time.Second, "how long to retry a partition that can't be read")
+	f.DurationVar(&v.opts.RetryFor, "patience", 30*time.Second, "how long to retry a partition that can't be read")
 	f.BoolVarP(&v.quiet, "quiet", "q", false, "no progress bar; it is only shown on a terminal")
 	jsonFlag(cmd, &v.json)
 	wideFlag(cmd)
@@ -92,7 +92,7 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 }
 
 // proxyFlags adds the flags that say how to reach the proxy as a client.
-func proxyFlags(cmd *cobra.Command, w *verify.Where) {
+func proxyFlags(cmd *cobra.Command, w *verify.Endpoint) {
 	f := cmd.Flags()
 	f.StringArrayVar(&w.Bootstrap, "destination", nil,
 		"host:port of the destination's proxy; repeat it for several; "+
@@ -102,18 +102,18 @@ func proxyFlags(cmd *cobra.Command, w *verify.Where) {
 		"PEM file with the authorities to trust; default: the listener's own certificate, with --destination the system's")
 	f.StringVar(&w.CertFile, "destination-cert", "", "PEM file with a client certificate; needs --destination-key")
 	f.StringVar(&w.KeyFile, "destination-key", "", "PEM file with its key")
-	f.StringVar(&w.Name, "destination-name", "", "name to verify in the certificate; default: the host dialled")
+	f.StringVar(&w.ServerName, "destination-name", "", "name to verify in the certificate; default: the host dialled")
 	cmd.MarkFlagsRequiredTogether("destination-cert", "destination-key")
 }
 
 // bothSides returns the clients of a mirror's source and of its destination's proxy.
-func bothSides(ctx context.Context, c *config.Config, mirror string, w verify.Where) (verify.Options, error) {
+func bothSides(ctx context.Context, c *config.Config, mirror string, w verify.Endpoint) (verify.Options, error) {
 	shown := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
 	if shown && !c.TwoWay() {
 		return verify.FromConfig(network.Of(ctx), c, mirror, w)
 	}
 	// Every listener is a front, and shows the cluster with the clients.
-	o, err := verify.FromConfig(network.Of(ctx), c, mirror, verify.Where{Bootstrap: c.Destination.Bootstrap})
+	o, err := verify.FromConfig(network.Of(ctx), c, mirror, verify.Endpoint{Bootstrap: c.Destination.Bootstrap})
 	if err == nil {
 		o.Source, err = sourceOptions(ctx, c, cmp.Or(c.MirrorNamed(mirror), &c.Mirrors[0]))
 	}
@@ -148,7 +148,7 @@ func (v *verifyFlags) options(ctx context.Context) (verify.Options, error) {
 	o.Resume = v.opts.Resume
 	o.CaughtUp = v.opts.CaughtUp
 	o.MaxKeys = v.opts.MaxKeys
-	o.Patience = v.opts.Patience
+	o.RetryFor = v.opts.RetryFor
 	return o, nil
 }
 

@@ -23,8 +23,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// groupTimeout limits the time for creating the seats of one group. raiseGenerationLimit limits how much of that time is spent on raising
-// the group generation.
+// checkSessionTimeout limits the time for creating the seats of one group. raiseGenerationLimit limits how much of that time is spent on
+// raising the group generation.
 const groupTimeout, raiseGenerationLimit = 30 * time.Second, time.Second
 
 // Destination gives access to the brokers and the ledger of the cluster that consumer groups move to in a switch. Seats are created on this

@@ -23,14 +23,14 @@ const cellWidth, cellHeight, margin = 9, 19, 18
 func main() {
 	var out bytes.Buffer
 	err := demo.Run(context.Background(), demo.Options{
-		Out: &out, Screen: true, Colour: true, Port: 19092, Duration: time.Minute, Look: app.EmbedProxy,
+		Out: &out, Screen: true, Colour: true, Port: 19092, Duration: time.Minute, ClientOptions: app.EmbedProxy,
 		Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
 			return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
 		},
 	})
 	if err == nil {
 		text := out.String()
-		err = os.WriteFile("docs/demo.svg", []byte(picture(text[strings.LastIndex(text, demo.Home):])), 0o644)
+		err = os.WriteFile("docs/demo.svg", []byte(picture(text[strings.LastIndex(text, demo.CursorHome):])), 0o644)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "demopicture:", err)

@@ -19,24 +19,27 @@ import (
 
 const (
 	advertisedTimeout = 3 * time.Second
-	advertisedAtOnce  = 64
+	maxParallelDials  = 64
 )
 
-// advertised connects to the addresses that clients are told for the brokers, because no instance can see what a balancer or
-// a firewall in front of it lacks. It only warns, because this machine may have other ways than the clients. sources has the
-// cluster that the fronts of each mirror show too. Any side may be nil.
-func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]*side) {
+// checkAdvertised connects to the broker addresses that the listeners advertise to clients. An instance can't notice by itself that a load
+// balancer or firewall in front of it doesn't pass an address on. A failure is only a warning, because this machine may have other network
+// routes than the clients.
+//
+// sources holds the source cluster of each mirror, whose brokers the mirror's fronts advertise too. dst and the values of sources may be
+// nil.
+func (k *checker) checkAdvertised(ctx context.Context, dst *checkedCluster, sources map[string]*checkedCluster) {
 	const what = "addresses"
 	for i := range k.c.Listeners {
 		l := &k.c.Listeners[i]
 		where := fmt.Sprintf("listeners[%d]", i)
 		src := sources[l.FrontMirror]
-		if !dst.served() && (!k.c.TwoWay() || !src.served()) {
+		if !dst.hasRunningInstance() && (!k.c.TwoWay() || !src.hasRunningInstance()) {
 			k.add(OK, where, what, "they were not tried, because no instance is known to run: check again when one does")
 			continue
 		}
-		addresses := advertisedBy(l, dst, src)
-		if closed, err := unreachable(ctx, addresses); err != nil {
+		addresses := advertisedAddresses(l, dst, src)
+		if closed, err := findUnreachable(ctx, addresses); err != nil {
 			k.add(Warn, where, what,
 				"clients are sent to %v, which this machine can't reach (%v). If they can't either, they can't use the brokers there. "+
 					"Let the load balancer, firewalls and DNS pass each address on, "+
@@ -47,16 +50,17 @@ func (k *checker) advertised(ctx context.Context, dst *side, sources map[string]
 	}
 }
 
-// served reports whether an instance has a lease in the cluster's ledger. s may be nil.
-func (s *side) served() bool {
+// hasRunningInstance reports whether the cluster's ledger contains an instance whose lease has not expired. s may be nil.
+func (s *checkedCluster) hasRunningInstance() bool {
 	return s != nil && s.view != nil && slices.ContainsFunc(s.view.Instances(), func(i *ledger.Instance) bool {
 		return time.Now().Before(i.Lease)
 	})
 }
 
-// advertisedBy leaves out the brokers without a port, which another step reports.
-func advertisedBy(l *config.Listener, clusters ...*side) (addresses []string) {
-	_, sniPort, _ := net.SplitHostPort(l.Address) // the file has been validated
+// advertisedAddresses returns the addresses that a listener advertises for the clusters' brokers. It omits brokers for which the listener
+// has no port, because checkBrokerPorts reports them.
+func advertisedAddresses(l *config.Listener, clusters ...*checkedCluster) (addresses []string) {
+	_, sniPort, _ := net.SplitHostPort(l.Address) // the configuration has been validated
 	if l.SNI.AdvertisedPort != 0 {
 		sniPort = strconv.Itoa(l.SNI.AdvertisedPort)
 	}
@@ -76,12 +80,12 @@ func advertisedBy(l *config.Listener, clusters ...*side) (addresses []string) {
 	return slices.Compact(addresses)
 }
 
-// unreachable returns the addresses that take no connection, and the error of the first. It sends nothing, because only
-// the clients know which TLS and login a balancer expects.
-func unreachable(ctx context.Context, addresses []string) (closed []string, _ error) {
+// findUnreachable returns the addresses that accept no TCP connection, and the error of the first such address. It sends no data, because
+// only the clients know which TLS settings and login a load balancer expects.
+func findUnreachable(ctx context.Context, addresses []string) (closed []string, _ error) {
 	errs := make([]error, len(addresses))
 	var g errgroup.Group
-	g.SetLimit(advertisedAtOnce)
+	g.SetLimit(maxParallelDials)
 	for i, address := range addresses {
 		g.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, advertisedTimeout)

@@ -10,14 +10,14 @@ import (
 )
 
 func TestTheAddressesOfBothClustersAreTried(t *testing.T) {
-	old := &side{meta: kadm.Metadata{Brokers: kadm.BrokerDetails{{NodeID: 1}}}}
-	next := &side{meta: kadm.Metadata{Brokers: kadm.BrokerDetails{{NodeID: 1}, {NodeID: 2}, {NodeID: 60}}}}
+	old := &checkedCluster{meta: kadm.Metadata{Brokers: kadm.BrokerDetails{{NodeID: 1}}}}
+	next := &checkedCluster{meta: kadm.Metadata{Brokers: kadm.BrokerDetails{{NodeID: 1}, {NodeID: 2}, {NodeID: 60}}}}
 	l := &config.Listener{Address: "0.0.0.0:9092", AdvertisedHost: "::1", BrokerPorts: config.PortRange{First: 9100, Last: 9109}}
-	require.Equal(t, []string{"[::1]:9101", "[::1]:9102"}, advertisedBy(l, old, next))
+	require.Equal(t, []string{"[::1]:9101", "[::1]:9102"}, advertisedAddresses(l, old, next))
 	l.AdvertisedPorts = config.PortRange{First: 30000, Last: 30009}
-	require.Equal(t, []string{"[::1]:30001"}, advertisedBy(l, old, nil))
+	require.Equal(t, []string{"[::1]:30001"}, advertisedAddresses(l, old, nil))
 	l = &config.Listener{Address: "0.0.0.0:9092", SNI: config.SNI{BrokerHost: "b%d.localhost"}}
-	require.Equal(t, []string{"b1.localhost:9092"}, advertisedBy(l, old))
+	require.Equal(t, []string{"b1.localhost:9092"}, advertisedAddresses(l, old))
 	l.SNI.AdvertisedPort = 443
-	require.Equal(t, []string{"b1.localhost:443"}, advertisedBy(l, old))
+	require.Equal(t, []string{"b1.localhost:443"}, advertisedAddresses(l, old))
 }

@@ -16,9 +16,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// omitted returns for each partition the share of its offsets that topics.begin_at would leave out, and reports what the
-// key does. It counts the topics that the destination lacks, because the key changes nothing for a copy that has begun.
-func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails) map[partkey.Key]float64 {
+// checkBeginAt reports which records the setting topics.begin_at would exclude from the copy. For each partition, it returns the fraction
+// of the offsets that would be skipped. It considers only topics that don't exist on the destination yet, because the setting has no effect
+// on a copy that has begun.
+func (k *checker) checkBeginAt(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, selected kadm.TopicDetails) map[partkey.Key]float64 {
 	const what = "topics.begin_at"
 	filter, err := mirror.NewTopicFilter(m.Topics.BeginFor, nil)
 	if err != nil || !m.Topics.BeginAt.SkipsRecords() || dst == nil {
@@ -37,14 +38,14 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 	if at := m.Topics.BeginAt.Time(); !at.IsZero() && endsErr == nil {
 		first, endsErr = ask.Offsets(ctx, src.cl, logread.After(at.UnixMilli()), names...)
 	}
-	here, hereErr := ask.Topics(ctx, dst.cl, names...)
-	err = cmp.Or(err, endsErr, hereErr, here.TopicErr())
+	dstTopics, dstErr := ask.Topics(ctx, dst.cl, names...)
+	err = cmp.Or(err, endsErr, dstErr, dstTopics.TopicErr())
 	if err != nil {
 		k.add(Warn, m.Name, what, "what it leaves out is unknown: %v", err)
 		return nil
 	}
 	var whole []string
-	late := 0
+	partialTopics := 0
 	offsets := int64(0)
 	shares := map[partkey.Key]float64{}
 	for _, rc := range configs {
@@ -53,21 +54,21 @@ func (k *checker) omitted(ctx context.Context, m *config.Mirror, src, dst *side,
 			return c.Key == "cleanup.policy" && strings.Contains(c.MaybeValue(), "compact")
 		}):
 			whole = append(whole, rc.Name)
-		case rc.Err == nil && ask.Absent(here.Topic(rc.Name).Err):
-			late++
+		case rc.Err == nil && ask.Absent(dstTopics.Topic(rc.Name).Err):
+			partialTopics++
 			for n := range selected[rc.Name].Partitions {
 				start := starts.Of(rc.Name, n).Offset
 				end := ends.Of(rc.Name, n).Offset
-				if left := min(first.Of(rc.Name, n).Offset, end-1) - start; start >= 0 && left > 0 {
-					offsets += left
-					shares[partkey.Of(rc.Name, n)] = float64(left) / float64(end-start)
+				if skipped := min(first.Of(rc.Name, n).Offset, end-1) - start; start >= 0 && skipped > 0 {
+					offsets += skipped
+					shares[partkey.Of(rc.Name, n)] = float64(skipped) / float64(end-start)
 				}
 			}
 		}
 	}
-	if late > 0 {
+	if partialTopics > 0 {
 		k.add(Warn, m.Name, what, "the copy of %s will lack about %s that the source has",
-			plural.Of(late, "new topic"), plural.Of(offsets, "record"))
+			plural.Of(partialTopics, "new topic"), plural.Of(offsets, "record"))
 	}
 	slices.Sort(whole)
 	if len(whole) > 0 {

@@ -38,18 +38,21 @@ const (
 	Fail Level = "FAIL"
 )
 
-// Finding is one line of the answer.
+// Finding is the result of one of the checks that `lockstep check` makes, and is one line of the command's output. It has a severity, and
+// says what was checked and what was found.
 type Finding struct {
 	Level  Level  `json:"level"`
-	Where  string `json:"where"` // destination, or the name of a cluster or a mirror
+	Where  string `json:"where"` // what the finding is about, such as "destination" or the name of a cluster or a mirror
 	What   string `json:"what"`
 	Detail string `json:"detail"`
-	Brief  string `json:"-"` // Detail with only the first names of each long list
-	// Unknown is that of a [problem.Problem].
+	Brief  string `json:"-"` // Brief is the same text as Detail, except that long lists are shortened to their first names.
+	// Unknown is set in a warning about something that could not be determined and that could stop clients. It completes the sentence "it
+	// is not known" in a few words, like the field of the same name in [problem.Problem].
 	Unknown string `json:"-"`
-	// Commands are those that Detail names.
+	// Commands lists the commands that the text in Detail suggests.
 	Commands problem.Commands `json:"commands,omitempty"`
-	urgent   bool
+	// urgent is set if the problem would prevent a switch.
+	urgent bool
 }
 
 // Failed reports whether any finding has the level Fail.
@@ -65,81 +68,86 @@ func Failed(fs []Finding) bool {
 const (
 	connectTimeout = 10 * time.Second
 	stepTimeout    = 30 * time.Second
-	mostNames      = 5
+	maxBriefNames  = 5
 )
 
+// checker runs the checks of `lockstep check` for mirroring into one destination cluster, and collects their findings.
 type checker struct {
-	c            *config.Config
-	findings     []Finding
-	load         load
-	noHold       error              // why the destination would not keep its cleaner off the probe
-	lost         []string           // topics that a lost ledger has left behind
-	name         string             // of the destination
-	prover       *usercheck.Checker // see logins
-	users        *users.Files       // nil if there are none, or they are broken
-	words        *strings.Replacer  // nil unless the clusters have names
-	sourceLedger *ledger.View       // nil unless both clusters have one
-	// first says that the destination is the first of two clusters, which the fronts call their source.
-	first bool
+	c        *config.Config
+	findings []Finding
+	load     totalLoad
+	// cleanerRefusal is the error with which the destination refused to disable log cleaning for the test topic, or nil.
+	cleanerRefusal   error
+	lostLedgerTopics []string           // topics that were mirrored under a ledger that is now lost
+	name             string             // the destination's name
+	prover           *usercheck.Checker // tries the logins of the users file; set by checkLogins
+	users            *users.Files       // nil if there is no users file, or if it is invalid
+	// nameReplacer replaces words such as "the source" in findings with the clusters' names. It is nil if the clusters have no names.
+	nameReplacer *strings.Replacer
+	sourceLedger *ledger.View // the source's ledger; nil unless both clusters have a ledger
+	// intoFirstCluster is set if this checker's destination is the first of the two clusters in the configuration. The fronts always call
+	// the first cluster their source.
+	intoFirstCluster bool
 }
 
-// Run checks everything it can reach; it stops early only when ctx ends.
+// Run checks all the clusters that it can reach, and returns the findings. It stops early only when ctx ends.
 func Run(ctx context.Context, c *config.Config) []Finding {
 	if c.TwoWay() {
-		return urgentFirst(runPair(ctx, c))
+		return urgentFirst(runBothDirections(ctx, c))
 	}
 	k := checkerInto(c, 1)
-	dst := k.destination(ctx)
+	dst := k.checkDestination(ctx)
 	if dst != nil {
 		defer dst.cl.Close()
-		k.ownTopics(ctx, dst)
+		k.checkOwnTopics(ctx, dst)
 	}
-	k.settings()
-	k.logins(ctx, c, [2]*side{1: dst})
-	sources := map[string]*side{}
+	k.checkSettings()
+	k.checkLogins(ctx, c, [2]*checkedCluster{1: dst})
+	sources := map[string]*checkedCluster{}
 	for i := range c.Mirrors {
-		sources[c.Mirrors[i].Name] = k.mirror(ctx, &c.Mirrors[i], dst)
+		sources[c.Mirrors[i].Name] = k.checkMirror(ctx, &c.Mirrors[i], dst)
 	}
-	k.advertised(ctx, dst, sources)
-	k.cost(cost.Measured())
+	k.checkAdvertised(ctx, dst, sources)
+	k.reportCost(cost.Measured())
 	return urgentFirst(k.findings)
 }
 
-// urgentFirst keeps the warnings that forbid a switch among the few that a short answer shows.
+// urgentFirst moves the warnings that would prevent a switch to the start of the list, because the short output shows only the first few
+// warnings.
 func urgentFirst(all []Finding) []Finding {
 	rank := map[bool]int{false: 1}
 	slices.SortStableFunc(all, func(a, b Finding) int { return rank[a.urgent] - rank[b.urgent] })
 	return all
 }
 
-// ownTopics checks what Lockstep keeps for itself on a destination.
-func (k *checker) ownTopics(ctx context.Context, dst *side) {
-	k.lostLedger(ctx, dst)
+// checkOwnTopics checks the ledger and the spool, which are the topics that Lockstep keeps for itself on a destination.
+func (k *checker) checkOwnTopics(ctx context.Context, dst *checkedCluster) {
+	k.checkLostLedger(ctx, dst)
 	if len(k.c.Mirrors) > 0 {
-		k.ledgerRights(ctx, dst)
-		k.spoolRights(ctx, dst)
+		k.checkLedgerRights(ctx, dst)
+		k.checkSpoolRights(ctx, dst)
 	}
 }
 
 func (k *checker) add(l Level, where, what, format string, args ...any) {
 	short := slices.Clone(args)
 	for i, arg := range args {
-		if names, ok := arg.([]string); ok && len(names) > mostNames {
-			short[i] = "[" + problem.ListFirst(names, mostNames) + "]"
+		if names, ok := arg.([]string); ok && len(names) > maxBriefNames {
+			short[i] = "[" + problem.ListFirst(names, maxBriefNames) + "]"
 		}
 	}
-	detail := k.inNames(format, args)
-	brief := k.inNames(format, short)
-	w := k.withCluster(where)
+	detail := k.formatWithNames(format, args)
+	brief := k.formatWithNames(format, short)
+	w := k.addClusterFlag(where)
 	k.findings = append(k.findings, Finding{
 		Level: l, Where: where, What: what, Commands: w.Commands(detail.Commands),
 		Detail: w.Text(detail.Words, detail.Commands...), Brief: w.Text(brief.Words, brief.Commands...),
 	})
 }
 
-// withCluster adds --cluster to the `lockstep ledger` commands that a finding suggests. If two clusters mirror each other
-// (Paired), each has a ledger, and the command must say which one it means. where is the finding's subject.
-func (k *checker) withCluster(where string) problem.Wording {
+// addClusterFlag returns a wording that adds --cluster to the `lockstep ledger` commands that a finding suggests. If two clusters mirror
+// each other, each has a ledger, so the command must say which cluster it means. where is the finding's subject.
+func (k *checker) addClusterFlag(where string) problem.Wording {
 	return problem.Wording{Command: func(c problem.Command) problem.Command {
 		aboutOneOfTwo := where == k.name && k.c.TwoWay()
 		if !aboutOneOfTwo {
@@ -153,26 +161,28 @@ func (k *checker) withCluster(where string) problem.Wording {
 	}}
 }
 
-// notKnown adds a warning that the first line of a yes names, unless unknown is empty.
-func (k *checker) notKnown(unknown, where, what, format string, args ...any) {
+// addUnknown adds a warning about something that could not be determined. unknown describes that thing in a few words. Unless unknown is
+// empty, the first line of the output mentions it even if the check passes.
+func (k *checker) addUnknown(unknown, where, what, format string, args ...any) {
 	k.add(Warn, where, what, format, args...)
-	k.findings[len(k.findings)-1].Unknown = k.inNames("%v", []any{errors.New(unknown)}).Words
+	k.findings[len(k.findings)-1].Unknown = k.formatWithNames("%v", []any{errors.New(unknown)}).Words
 }
 
-// side is a cluster that could be reached.
-type side struct {
+// checkedCluster is a Kafka cluster to which `lockstep check` has connected, either a source or the destination. It holds the client and
+// the metadata that the individual checks use.
+type checkedCluster struct {
 	cl    *kgo.Client
 	adm   *kadm.Client
 	meta  kadm.Metadata
 	where string
 	opts  []kgo.Opt
-	view  *ledger.View // see ledger
-	// newest says that a broker speaks like Kafka 4.4 or later. versions sets it.
-	newest bool
+	view  *ledger.View // cached by loadLedger
+	// atLeastKafka44 is set by checkVersions if a broker has the API versions of Kafka 4.4 or later.
+	atLeastKafka44 bool
 }
 
-// ledger reads the cluster's ledger once. It returns nil if there is none.
-func (s *side) ledger(ctx context.Context) (*ledger.View, error) {
+// loadLedger reads the cluster's ledger, and caches it for later calls. It returns nil if the cluster has no ledger.
+func (s *checkedCluster) loadLedger(ctx context.Context) (*ledger.View, error) {
 	if s.view == nil {
 		v, err := readLedger(ctx, s)
 		if err != nil {
@@ -184,19 +194,19 @@ func (s *side) ledger(ctx context.Context) (*ledger.View, error) {
 }
 
 // connect connects to a cluster and reports its id and brokers. It returns nil if that fails.
-func (k *checker) connect(ctx context.Context, where string, bootstrap []string, opts []kgo.Opt) *side {
+func (k *checker) connect(ctx context.Context, where string, bootstrap []string, opts []kgo.Opt) *checkedCluster {
 	cl, meta, err := Reach(ctx, opts)
 	if err != nil {
 		k.add(Fail, where, "reach", "%v can't be used: %v", bootstrap, err)
 		return nil
 	}
-	s := &side{cl: cl, adm: kadm.NewClient(cl), meta: meta, where: where, opts: opts}
+	s := &checkedCluster{cl: cl, adm: kadm.NewClient(cl), meta: meta, where: where, opts: opts}
 	k.add(OK, where, "reach", "cluster id %s, brokers %v", meta.Cluster, meta.Brokers.NodeIDs())
 	return s
 }
 
-// explain adds a remedy to the errors that common mistakes cause.
-func explain(err error) error {
+// withRemedy adds a remedy to the errors that common mistakes cause.
+func withRemedy(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w (no answer in %s: is the address right, does the port speak TLS, is a firewall between?)",
 			err, connectTimeout)
@@ -222,7 +232,7 @@ func explain(err error) error {
 	return err
 }
 
-func (k *checker) destination(ctx context.Context) *side {
+func (k *checker) checkDestination(ctx context.Context) *checkedCluster {
 	where := k.name
 	opts, sec, err := brokerlogin.Destination(network.Of(ctx), k.c.Destination)
 	if err != nil {
@@ -235,24 +245,25 @@ func (k *checker) destination(ctx context.Context) *side {
 	}
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	k.versions(ctx, s, destinationNeeds)
-	k.brokerPorts(s)
-	k.identities(ctx, s, nil)
-	k.groupTimeout(ctx, s)
-	k.clusterRights(ctx, s)
-	k.probe(ctx, s, sec)
+	k.checkVersions(ctx, s, destinationAPIs)
+	k.checkBrokerPorts(s)
+	k.checkClientIdentities(ctx, s, nil)
+	k.checkSessionTimeout(ctx, s)
+	k.checkClusterRights(ctx, s)
+	k.checkStamps(ctx, s, sec)
 	return s
 }
 
-// mirror returns what it has learnt of the source, whose client is closed by then, or nil.
-func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) *side {
+// checkMirror checks one mirror and its source. It returns the source cluster, whose client is already closed, or nil if the source can't
+// be used.
+func (k *checker) checkMirror(ctx context.Context, m *config.Mirror, dst *checkedCluster) *checkedCluster {
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	if err != nil {
 		k.add(Fail, m.Name, "topics", "%v", err)
 		return nil
 	}
 	if dst != nil {
-		k.deselected(ctx, m, filter, dst)
+		k.checkDeselected(ctx, m, filter, dst)
 	}
 	opts, _, err := brokerlogin.Source(network.Of(ctx), m.Source)
 	if err != nil {
@@ -266,28 +277,28 @@ func (k *checker) mirror(ctx context.Context, m *config.Mirror, dst *side) *side
 	defer src.cl.Close()
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	k.versions(ctx, src, sourceNeeds)
-	k.identities(ctx, src, m)
+	k.checkVersions(ctx, src, sourceAPIs)
+	k.checkClientIdentities(ctx, src, m)
 	if dst != nil && dst.meta.Cluster == src.meta.Cluster {
 		k.add(Fail, m.Name, "loop", "source and destination are the same cluster (%s): correct source.bootstrap", src.meta.Cluster)
 		return nil
 	}
-	k.compare(ctx, m, filter, src, dst)
+	k.compareClusters(ctx, m, filter, src, dst)
 	return src
 }
 
-// compare holds a source's topics and groups against the destination, which may be nil.
-func (k *checker) compare(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *side) {
+// compareClusters checks a source's topics and groups, and compares them with the destination. dst may be nil.
+func (k *checker) compareClusters(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, src, dst *checkedCluster) {
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	selected, configs := k.topics(ctx, m, filter, src, dst)
-	k.groups(ctx, m, src, dst)
-	k.window(ctx, src, dst)
-	tiers := k.parity(ctx, m, src, dst, configs)
+	selected, configs := k.checkTopics(ctx, m, filter, src, dst)
+	k.checkGroups(ctx, m, src, dst)
+	k.checkTCPWindow(ctx, src, dst)
+	tiers := k.checkParity(ctx, m, src, dst, configs)
 	if selected != nil {
-		omitted := k.omitted(ctx, m, src, dst, selected)
-		k.traffic(ctx, src, selected, omitted, tiers)
-		k.sameOffsets(ctx, m, src, dst, selected, omitted)
-		k.zeroLoss(ctx, m, src, dst, selected)
+		omitted := k.checkBeginAt(ctx, m, src, dst, selected)
+		k.estimateTraffic(ctx, src, selected, omitted, tiers)
+		k.checkSameOffsets(ctx, m, src, dst, selected, omitted)
+		k.checkZeroLoss(ctx, m, src, dst, selected)
 	}
 }

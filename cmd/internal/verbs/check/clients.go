@@ -20,24 +20,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// clients checks whether the destination offers all that the clients rely on, as far as the running fronts have seen them.
-// Before the first start, it only compares the clusters.
-func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *side) {
+// checkClientNeeds checks whether the destination offers everything that the clients rely on, as far as the running fronts have observed
+// the clients. If Lockstep has never run, nothing is known about the clients, so only the two clusters are compared.
+func (k *checker) checkClientNeeds(ctx context.Context, both parity.Clusters, src, dst *checkedCluster) {
 	m := both.Config
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	if err != nil {
-		return // another step reports it
+		return // another check reports the invalid filter
 	}
 	c := needs.Input{Now: time.Now(), Mirror: m.Name, To: epoch.SideDestination, Copied: filter.Match}
-	if k.first {
+	if k.intoFirstCluster {
 		c.To = epoch.SideSource
 	}
 	if dst.view != nil {
 		c.Seen = neednote.Read(dst.view, "", c.Now)
 		c.Seen.Rows = slices.DeleteFunc(c.Seen.Rows, func(r needs.Row) bool { return !m.HasName(r.Front) })
 	}
-	c.Source = k.offer(ctx, both, rights.OnSource, src, filter.Match)
-	c.Destination = k.offer(ctx, both, rights.OnDestination, dst, filter.Match)
+	c.Source = k.readOffer(ctx, both, rights.OnSource, src, filter.Match)
+	c.Destination = k.readOffer(ctx, both, rights.OnDestination, dst, filter.Match)
 	k.prover.Describe(&c)
 	users, err := both.Users(ctx, &c.Offers, c)
 	settings := needs.Comparison{OKText: c.SettingsSummary()}
@@ -49,26 +49,26 @@ func (k *checker) clients(ctx context.Context, both parity.Clusters, src, dst *s
 		case needs.GateSettings:
 			settings.Found = append(settings.Found, f.Problem)
 		default:
-			k.report(m.Name, f.Gate, needs.Comparison{Found: []problem.Problem{f.Problem}}, nil)
+			k.addComparison(m.Name, f.Gate, needs.Comparison{Found: []problem.Problem{f.Problem}}, nil)
 		}
 	}
-	k.report(m.Name, needs.GateUsers, users, err)
+	k.addComparison(m.Name, needs.GateUsers, users, err)
 
-	// Settings holds a cluster's broker configs, and is nil if they could not be read. A report without findings says that they
-	// are fine, which nobody knows unless both were read.
+	// Settings holds a cluster's broker configs, and is nil if they could not be read. A comparison without findings is reported as OK,
+	// which is justified only if both clusters' configs were read.
 	bothRead := c.Source.Settings != nil && c.Destination.Settings != nil
 	if bothRead || len(settings.Found) > 0 {
-		k.report(m.Name, needs.GateSettings, settings, nil)
+		k.addComparison(m.Name, needs.GateSettings, settings, nil)
 	}
 }
 
-func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, s *side, selected func(string) bool) needs.Offer {
+func (k *checker) readOffer(ctx context.Context, both parity.Clusters, role string, s *checkedCluster, selected func(string) bool) needs.Offer {
 	unknown := func(what string, err error) {
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 			err = errors.New("the brokers hide that from Lockstep's user: " + both.GrantSettings(role))
 		}
 		if err != nil {
-			k.notKnown(what, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)
+			k.addUnknown(what, both.Config.Name, needs.GateSettings, "it is not known "+what+": %v", err)
 		}
 	}
 	all, err := ask.All(ctx, s.cl)
@@ -78,7 +78,8 @@ func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, 
 	}
 	var apis []*kmsg.ApiVersionsResponse
 	for _, b := range all.Brokers {
-		if r, err := ask.Versions().RequestWith(ctx, s.cl.Broker(int(b.NodeID))); err == nil { // versions has named a broker that fails
+		if r, err := ask.Versions().RequestWith(ctx, s.cl.Broker(int(b.NodeID))); err == nil {
+			// checkVersions has reported brokers that fail
 			apis = append(apis, r)
 		}
 	}
@@ -87,6 +88,6 @@ func (k *checker) offer(ctx context.Context, both parity.Clusters, role string, 
 	unknown("which limits the brokers of the "+role+" set for clients", err)
 	o.Durability, err = offer.ReadDurability(ctx, s.cl, all.Topics, selected)
 	unknown("how safely the "+role+" keeps its topics", err)
-	o.Rights, _ = offer.ReadRights(ctx, s.cl) // the users need the same right, and their step asks for it
+	o.Rights, _ = offer.ReadRights(ctx, s.cl) // The comparison of users needs the same right, and reports it if it is missing.
 	return o
 }

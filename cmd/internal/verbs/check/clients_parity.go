@@ -15,73 +15,78 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 )
 
-// tiers says where the records of the source's tiered topics go.
-type tiers struct {
-	tiered []string // on the source
-	local  []string // those whose copies may lie on the destination's disks whole
+// tieredTopics lists the source's topics that use tiered storage, and which of them may have their whole copy on the destination's local
+// disks. It is used to estimate the disk space that the destination needs.
+type tieredTopics struct {
+	onSource      []string // all topics that use tiered storage on the source
+	storedLocally []string // the topics whose copies may be stored entirely on the destination's disks
 }
 
-// parity compares what clients need besides records. Mirroring works without it, so nothing of it fails the check.
-func (k *checker) parity(ctx context.Context, m *config.Mirror, src, dst *side, configs kadm.ResourceConfigs) (t tiers) {
-	var readOnly []string // nothing more of them is moved to remote storage, so their local retention is the whole one
+// checkParity compares the two clusters in everything besides records that clients need, such as group configs and quotas. Mirroring works
+// despite such differences, so they only cause warnings.
+func (k *checker) checkParity(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, configs kadm.ResourceConfigs) (t tieredTopics) {
+	// readOnly lists the topics with remote.log.copy.disable. No more of their records are moved to remote storage, so their local
+	// retention equals their total retention.
+	var readOnly []string
 	for _, rc := range configs {
 		on := func(key string) bool {
 			return slices.ContainsFunc(rc.Configs, func(c kadm.Config) bool { return c.Key == key && c.MaybeValue() == "true" })
 		}
 		if on(confignote.RemoteStorage) {
-			t.tiered = append(t.tiered, rc.Name)
+			t.onSource = append(t.onSource, rc.Name)
 			if on("remote.log.copy.disable") {
 				readOnly = append(readOnly, rc.Name)
 			}
 		}
 	}
-	t.local = t.tiered
+	t.storedLocally = t.onSource
 	if dst == nil {
 		return t
 	}
 	c := parity.Clusters{Config: m, Login: k.c.Destination, Source: src.cl, Destination: dst.cl}
-	if v, _ := dst.ledger(ctx); v != nil { // other steps report a ledger that can't be read
+	if v, _ := dst.loadLedger(ctx); v != nil { // other checks report a ledger that can't be read
 		c.Notes = v
 	}
 	r, err := c.GroupConfigs(ctx)
-	k.report(m.Name, "group configs", r, err)
-	k.quotasAndPrincipals(ctx, c)
-	k.clients(ctx, c, src, dst)
-	if len(t.tiered) > 0 {
-		r, local, err := c.Tiering(ctx, t.tiered)
-		k.report(m.Name, "tiered topics", r, err)
+	k.addComparison(m.Name, "group configs", r, err)
+	k.compareQuotasAndPrincipals(ctx, c)
+	k.checkClientNeeds(ctx, c, src, dst)
+	if len(t.onSource) > 0 {
+		r, local, err := c.Tiering(ctx, t.onSource)
+		k.addComparison(m.Name, "tiered topics", r, err)
 		if err == nil {
-			t.local = append(local, readOnly...)
+			t.storedLocally = append(local, readOnly...)
 		}
 	}
 	return t
 }
 
-// quotasAndPrincipals compares what goes by the users' names, which may differ between the clusters.
-func (k *checker) quotasAndPrincipals(ctx context.Context, c parity.Clusters) {
+// compareQuotasAndPrincipals compares the clusters' quotas and ACL principals. Both refer to users by name, and a user's name may differ
+// between the clusters.
+func (k *checker) compareQuotasAndPrincipals(ctx context.Context, c parity.Clusters) {
 	if k.users == nil && k.c.UsersFile != "" {
-		return // the check has failed for that
+		return // checkLogins has already reported the invalid users file
 	}
 	to := epoch.SideDestination
-	if k.first {
+	if k.intoFirstCluster {
 		to = epoch.SideSource
 	}
 	c.Renaming = parity.Renaming(k.c, k.users, to)
 	r, err := c.Quotas(ctx)
-	k.report(c.Config.Name, "quotas", r, err)
+	k.addComparison(c.Config.Name, "quotas", r, err)
 	if k.users != nil && c.Config.ACLs.Enabled {
 		r, err = c.Principals(ctx)
-		k.report(c.Config.Name, "principals", r, err)
+		k.addComparison(c.Config.Name, "principals", r, err)
 	}
 }
 
-func (k *checker) report(mirror, what string, r needs.Comparison, err error) {
+func (k *checker) addComparison(mirror, what string, r needs.Comparison, err error) {
 	for _, p := range r.Found {
-		k.notKnown(p.Unknown, mirror, what, "%v", problem.Errorf("%s: %s", p.Cause, problem.Text{Words: p.Remedy, Commands: p.Named}))
+		k.addUnknown(p.Unknown, mirror, what, "%v", problem.Errorf("%s: %s", p.Cause, problem.Text{Words: p.Remedy, Commands: p.Named}))
 		k.findings[len(k.findings)-1].urgent = p.Blocks
 	}
 	if err != nil {
-		k.notKnown("how the clusters' "+what+" compare", mirror, what, "they can't be compared: %v", err)
+		k.addUnknown("how the clusters' "+what+" compare", mirror, what, "they can't be compared: %v", err)
 	} else if len(r.Found) == 0 {
 		k.add(OK, mirror, what, "%v", errors.New(r.OKText))
 	}

@@ -14,39 +14,40 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 )
 
-// need is an API version that Lockstep requires (Fail) or prefers (Warn).
-type need struct {
+// apiRequirement is the lowest version of one Kafka API that a broker should support for Lockstep. A broker without that version either
+// fails `lockstep check` or only causes a warning, depending on the requirement's level.
+type apiRequirement struct {
 	key     int16
 	version int16
 	level   Level
 	why     string
 }
 
-var destinationNeeds = []need{
+var destinationAPIs = []apiRequirement{
 	{key: int16(kmsg.Produce), version: 3, level: Fail, why: "Lockstep needs record batches of format 2"},
 	{key: int16(kmsg.Fetch), version: 4, level: Fail, why: "Lockstep needs record batches of format 2"},
 	{key: int16(kmsg.EndTxn), version: 0, level: Fail, why: "the ledger is written in transactions"},
 	{key: int16(kmsg.Metadata), version: 10, level: Fail, why: "topic ids: Kafka 2.8 or later"},
 }
 
-var sourceNeeds = []need{
+var sourceAPIs = []apiRequirement{
 	{key: int16(kmsg.OffsetForLeaderEpoch), version: 2, level: Fail, why: "leader epochs: Kafka 2.1 or later"},
 	{key: int16(kmsg.Fetch), version: 12, level: Warn, why: "below it a truncation is found by OffsetForLeaderEpoch, not by the fetch"},
 }
 
-// versions compares each broker's API versions with needs.
-func (k *checker) versions(ctx context.Context, s *side, needs []need) {
+// checkVersions compares each broker's API versions with the required versions in needs.
+func (k *checker) checkVersions(ctx context.Context, s *checkedCluster, needs []apiRequirement) {
 	guesses := map[string][]int32{}
 	for _, b := range s.meta.Brokers {
 		v, err := trial.VersionsOf(ctx, s.cl.Broker(int(b.NodeID)))
 		if err != nil {
 			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v",
-				b.NodeID, b.Host, b.Port, explain(err))
+				b.NodeID, b.Host, b.Port, withRemedy(err))
 			continue
 		}
 		guesses[v.VersionGuess()] = append(guesses[v.VersionGuess()], b.NodeID)
 		if top, _ := v.LookupMaxKeyVersion(int16(kmsg.ApiVersions)); top >= 5 {
-			s.newest = true
+			s.atLeastKafka44 = true
 		}
 		for _, n := range needs {
 			if top, ok := v.LookupMaxKeyVersion(n.key); !ok || top < n.version {
@@ -61,8 +62,8 @@ func (k *checker) versions(ctx context.Context, s *side, needs []need) {
 	}
 }
 
-// brokerPorts finds brokers without a port of their own behind the proxy.
-func (k *checker) brokerPorts(s *side) {
+// checkBrokerPorts reports each broker whose id has no port in a listener's broker_ports.
+func (k *checker) checkBrokerPorts(s *checkedCluster) {
 	for i := range k.c.Listeners {
 		l := &k.c.Listeners[i]
 		for _, b := range s.meta.Brokers {
@@ -75,8 +76,8 @@ func (k *checker) brokerPorts(s *side) {
 	}
 }
 
-// groupTimeout checks instance.session_timeout against the brokers' limits.
-func (k *checker) groupTimeout(ctx context.Context, s *side) {
+// checkSessionTimeout checks that instance.session_timeout is within the brokers' limits for a group's session timeout.
+func (k *checker) checkSessionTimeout(ctx context.Context, s *checkedCluster) {
 	brokers, err := ask.BrokerConfigs(ctx, s.cl, s.meta.Brokers.NodeIDs()...)
 	if err != nil {
 		k.add(Warn, s.where, "configs", "broker configs can't be read (needs DescribeConfigs on the cluster): %v", err)
@@ -93,9 +94,9 @@ func (k *checker) groupTimeout(ctx context.Context, s *side) {
 	}
 }
 
-// clusterRights looks whether Lockstep's user may describe the cluster and create the mirrors' topics. The other steps
-// try the other rights.
-func (k *checker) clusterRights(ctx context.Context, s *side) {
+// checkClusterRights checks whether Lockstep's user may describe the cluster and create the mirrors' topics. Other checks cover the
+// remaining rights.
+func (k *checker) checkClusterRights(ctx context.Context, s *checkedCluster) {
 	var want []rights.Grant
 	for i := range k.c.Mirrors {
 		for _, g := range rights.Destination(&k.c.Mirrors[i]) {

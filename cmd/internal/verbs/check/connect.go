@@ -9,7 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 )
 
-// Reach returns a client of a cluster that has answered, with the cluster's id and brokers. Its errors have a remedy.
+// Reach connects to a cluster, and returns the client together with the cluster's id and brokers. For common mistakes, the returned error
+// includes a remedy.
 func Reach(ctx context.Context, opts []kgo.Opt) (*kgo.Client, kadm.Metadata, error) {
 	cl, err := kgo.NewClient(append(opts, kgo.RetryTimeout(connectTimeout), kgo.DialTimeout(connectTimeout/2))...)
 	if err != nil {
@@ -20,7 +21,7 @@ func Reach(ctx context.Context, opts []kgo.Opt) (*kgo.Client, kadm.Metadata, err
 	meta, err := ask.Topics(ctx, cl)
 	if err != nil {
 		defer cl.Close()
-		return nil, meta.Metadata, explain(err)
+		return nil, meta.Metadata, withRemedy(err)
 	}
 	return cl, meta.Metadata, nil
 }

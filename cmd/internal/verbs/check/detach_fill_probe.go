@@ -17,17 +17,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/plain"
 )
 
-// This file tries a fill on the probe's topic.
+// This file tries a fill on a temporary test topic, to find out whether the destination allows fills and how fast they are.
 
 const (
-	// worthMeasuring is how long a fill must take on idle brokers, before the check spends seconds on measuring it.
+	// worthMeasuring is the estimated duration of the fills, on idle brokers, above which the check spends a few seconds on measuring the
+	// real rate.
 	worthMeasuring = 10 * time.Second
-	probeTurns     = 4
-	probeLimit     = 15 * time.Second
+	probeRounds    = 4
+	probeTimeout   = 15 * time.Second
 )
 
-// compactedOnly returns those of the source's topics that refuse DeleteRecords.
-func compactedOnly(ctx context.Context, src *side, topics []string) (found []string, _ error) {
+// compactOnlyTopics returns the given source topics whose cleanup.policy has compact but not delete. Brokers refuse DeleteRecords for such
+// topics.
+func compactOnlyTopics(ctx context.Context, src *checkedCluster, topics []string) (found []string, _ error) {
 	configs, err := ask.TopicConfigs(ctx, src.cl, topics...)
 	for topic, c := range configs {
 		if c.Compacts() && !c.Deletes() {
@@ -38,26 +40,27 @@ func compactedOnly(ctx context.Context, src *side, topics []string) (found []str
 	return found, err
 }
 
-// tryFillPolicy returns what the destination says to the change of policy that some compacted topics need for their fill.
-func tryFillPolicy(ctx context.Context, m *config.Mirror, dst *side, topics int) (answer error) {
+// tryFillPolicy tests whether the destination allows the change of cleanup.policy that the fill of a compacted topic needs, and returns the
+// destination's error. topics is the number of such topics. If it is 0, nothing is tested.
+func tryFillPolicy(ctx context.Context, m *config.Mirror, dst *checkedCluster, topics int) (refusal error) {
 	if topics > 0 {
-		// Other steps report a destination that refuses to create such a topic.
-		_ = onProbe(ctx, m, dst, "compact", 1, func(ctx context.Context) error {
-			answer = fill.TryPolicy(ctx, dst.cl, probeTopic)
+		// Other checks report a destination that refuses to create a compacted topic.
+		_ = withProbeTopic(ctx, m, dst, "compact", 1, func(ctx context.Context) error {
+			refusal = fill.TryPolicy(ctx, dst.cl, probeTopic)
 			return nil
 		})
 	}
-	return answer
+	return refusal
 }
 
-// fillPace returns how fast some fills will go, and words what that rests on.
-func fillPace(ctx context.Context, m *config.Mirror, dst *side, fills []int64, total int64) (pace fill.Speed, basis string) {
+// estimateFillPace estimates how fast the given fills will run. basis is a phrase for the operator that says what the estimate is based on.
+func estimateFillPace(ctx context.Context, m *config.Mirror, dst *checkedCluster, fills []int64, total int64) (pace fill.Speed, basis string) {
 	streams := min(len(fills), fill.MaxConcurrent)
 	pace = fill.UsualSpeed(min(len(dst.meta.Brokers), streams))
 	basis = "if the brokers are idle"
 	if pace.Duration(total, slices.Max(fills)) > worthMeasuring {
-		err := onProbe(ctx, m, dst, "delete", streams, func(ctx context.Context) error {
-			measured, err := fill.Measure(ctx, dst.cl, probeTopic, streams, time.Second, probeTurns)
+		err := withProbeTopic(ctx, m, dst, "delete", streams, func(ctx context.Context) error {
+			measured, err := fill.Measure(ctx, dst.cl, probeTopic, streams, time.Second, probeRounds)
 			if err == nil {
 				pace = measured
 				basis = "at the rate that the brokers have just taken in topic " + probeTopic
@@ -74,16 +77,16 @@ func fillPace(ctx context.Context, m *config.Mirror, dst *side, fills []int64, t
 	return pace, basis
 }
 
-// onProbe calls f while the probe's topic exists with the given policy.
-func onProbe(ctx context.Context, m *config.Mirror, dst *side, policy string, partitions int, f func(context.Context) error) (err error) {
-	limited, cancel := context.WithTimeout(ctx, probeLimit)
+// withProbeTopic creates the test topic with the given cleanup.policy, calls f, and deletes the topic again.
+func withProbeTopic(ctx context.Context, m *config.Mirror, dst *checkedCluster, policy string, partitions int, f func(context.Context) error) (err error) {
+	limited, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	create := func() error {
 		_, err := dst.adm.CreateTopic(limited, int32(partitions), int16(cmp.Or(m.ReplicationFactor, -1)),
 			map[string]*string{"cleanup.policy": &policy}, probeTopic)
 		return err
 	}
-	// The brokers may still be deleting the topic of the previous probe.
+	// The brokers may still be deleting the test topic of the previous call.
 	for tries, pauses := 0, backoff.New(50*time.Millisecond, time.Second); ; tries++ {
 		err = create()
 		if !errors.Is(err, kerr.TopicAlreadyExists) || tries == 6 || !pauses.Sleep(limited) {
@@ -94,14 +97,15 @@ func onProbe(ctx context.Context, m *config.Mirror, dst *side, policy string, pa
 		return fmt.Errorf("create topic %s: %w", probeTopic, err)
 	}
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), connectTimeout) // the topic may hold much filler
+		// Delete the topic even if ctx has ended, because the topic may hold many of the fill's empty records.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), connectTimeout)
 		defer cancel()
 		if _, failure := dst.adm.DeleteTopic(ctx, probeTopic); failure != nil {
 			err = fmt.Errorf("delete topic %s by hand: %w", probeTopic, failure)
 		}
 	}()
 	for {
-		dst.cl.PurgeTopicsFromClient(probeTopic) // it may still know the id of an earlier probe
+		dst.cl.PurgeTopicsFromClient(probeTopic) // the client may have cached the id of an earlier test topic
 		if t, err := ask.Topic(limited, dst.cl, probeTopic); err == nil && len(t.Partitions) == partitions {
 			return f(limited)
 		}

@@ -11,13 +11,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// oldOffsets says which topics will have their records at the source's offsets once they are detached. due holds the
-// partitions that are still to be filled, and roomy those of their topics that get room for holes. view may be nil.
-func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.TopicDetails, due kadm.TopicsSet, roomy []string) {
+// checkOldOffsets reports which topics will still have their records at the source's offsets after a detach. toFill holds the partitions
+// that are still to be filled. withRoom lists the topics in toFill whose fill goes beyond the source's offsets, to leave room for holes.
+// view may be nil.
+func (k *checker) checkOldOffsets(mirror string, view *ledger.View, selected kadm.TopicDetails, toFill kadm.TopicsSet, withRoom []string) {
 	const what, shown = "old offsets", 5
 	var kept, lost, shifted []string
 	for _, topic := range selected.Names() {
-		keeps := !slices.Contains(roomy, topic)
+		keeps := !slices.Contains(withRoom, topic)
 		moved := false
 		for n := range selected[topic].Partitions {
 			var p *ledger.Partition
@@ -27,7 +28,7 @@ func (k *checker) oldOffsets(mirror string, view *ledger.View, selected kadm.Top
 				f = view.Fill(topic, n)
 			}
 			if p == nil || f == nil {
-				keeps = keeps && due.Lookup(topic, n)
+				keeps = keeps && toFill.Lookup(topic, n)
 				continue
 			}
 			// lead is how far the brokers' offsets are ahead of those that clients see, and each hole in the source's log

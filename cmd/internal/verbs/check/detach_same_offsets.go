@@ -25,12 +25,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// sameOffsets reports what the fills that are still to come will cost. omitted has the share of each partition's offsets
-// that the mirror leaves out.
-func (k *checker) sameOffsets(
+// checkSameOffsets reports how much time and disk space the remaining fills of same_offsets will take. omitted holds, for each partition,
+// the fraction of its offsets that topics.begin_at skips.
+func (k *checker) checkSameOffsets(
 	ctx context.Context,
 	m *config.Mirror,
-	src, dst *side,
+	src, dst *checkedCluster,
 	selected kadm.TopicDetails,
 	omitted map[partkey.Key]float64,
 ) {
@@ -40,16 +40,16 @@ func (k *checker) sameOffsets(
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	view, err := dst.ledger(ctx)
-	due, unfilled := fillsDue(view, selected)
-	compacted, failure := compactedOnly(ctx, src, append(due.Topics(), unfilled...))
+	view, err := dst.loadLedger(ctx)
+	toFill, unfilled := partitionsToFill(view, selected)
+	compacted, failure := compactOnlyTopics(ctx, src, append(toFill.Topics(), unfilled...))
 	err = cmp.Or(err, failure)
 	if refusal := tryFillPolicy(ctx, m, dst, len(compacted)); trial.Refused(refusal) {
 		k.add(Warn, m.Name, what, "it can't apply to %s, such as %s, because the destination doesn't let their filler be deleted. "+
 			"They are mirrored without a fill, and a detach translates their offsets, as docs/how-to/detach.md says: %v",
 			plural.Of(len(compacted), "compacted topic"), compacted[0], refusal)
 		for _, topic := range compacted {
-			delete(due, topic)
+			delete(toFill, topic)
 		}
 		unfilled = slices.DeleteFunc(unfilled, func(topic string) bool { return slices.Contains(compacted, topic) })
 	}
@@ -57,18 +57,18 @@ func (k *checker) sameOffsets(
 		k.add(Warn, m.Name, what, "it can't apply to %s that had begun without it, such as %s: %s mirrors it again",
 			plural.Of(len(unfilled), "topic"), unfilled[0], problem.Run("recopy --topic", unfilled[0]))
 	}
-	if err == nil && len(due) == 0 {
+	if err == nil && len(toFill) == 0 {
 		k.add(OK, m.Name, what, "no partition is left to fill")
-		k.oldOffsets(m.Name, view, selected, nil, nil)
+		k.checkOldOffsets(m.Name, view, selected, nil, nil)
 		return
 	}
-	targets, roomy, failure := fillTargets(ctx, m, src, due, omitted)
+	targets, withRoom, failure := fillTargets(ctx, m, src, toFill, omitted)
 	err = cmp.Or(err, failure)
 	if err != nil {
 		k.add(Warn, m.Name, what, "its cost is unknown, and so is which topics keep their old offsets: %v", err)
 		return
 	}
-	k.oldOffsets(m.Name, view, selected, due, roomy)
+	k.checkOldOffsets(m.Name, view, selected, toFill, withRoom)
 	var fills []int64
 	var total int64
 	var filled kadm.TopicsSet
@@ -87,19 +87,19 @@ func (k *checker) sameOffsets(
 		k.add(OK, m.Name, what, "it costs nothing, because the source's logs begin at 0 and have no holes")
 		return
 	}
-	// Other steps report a broker that doesn't answer.
+	// Other checks report a broker that doesn't respond.
 	if denied, _ := fill.Undeletable(ctx, dst.cl.Broker(int(dst.meta.Brokers[0].NodeID)), filled.Topics()); len(denied) > 0 {
 		k.add(Fail, m.Name, "rights",
 			"the user lacks DELETE on %s of the destination, such as %s, and same_offsets has to delete its filler there: add the ACLs",
 			plural.Of(len(denied), "topic"), slices.Min(denied))
 	}
-	pace, basis := fillPace(ctx, m, dst, fills, total)
+	pace, basis := estimateFillPace(ctx, m, dst, fills, total)
 	room := ""
-	if len(roomy) > 0 {
+	if len(withRoom) > 0 {
 		room = fmt.Sprintf(", and each partition of %s with compaction, transactions or room_for by %s more (same_offsets.room)",
-			plural.Of(len(roomy), "topic"), plural.Of(m.SameOffsets.Room, "offset"))
+			plural.Of(len(withRoom), "topic"), plural.Of(m.SameOffsets.Room, "offset"))
 	}
-	// A warning, so that it shows without --wide.
+	// This finding is a warning so that it is printed without --wide.
 	k.add(Warn, m.Name, what,
 		"before it copies, it advances %s to the source's offsets%s. That writes about %s of empty records for each replica, "+
 			"of which up to %s lie on the disks until the brokers have removed them. The last partition is mirrored after about %v, %s",
@@ -109,9 +109,9 @@ func (k *checker) sameOffsets(
 
 func roundUp(d time.Duration) time.Duration { return (d + time.Second - 1).Truncate(time.Second) }
 
-// fillsDue returns the partitions that can still be filled, because nothing has been mirrored into them. unfilled has the
-// topics for which it is too late. view is the destination's ledger, and is nil if there is none.
-func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet, unfilled []string) {
+// partitionsToFill returns the partitions that can still be filled, because nothing has been mirrored into them. unfilled lists the topics
+// whose copy has already begun without a fill. view is the destination's ledger, or nil if the destination has no ledger.
+func partitionsToFill(view *ledger.View, selected kadm.TopicDetails) (toFill kadm.TopicsSet, unfilled []string) {
 	selected.EachPartition(func(p kadm.PartitionDetail) {
 		var e *ledger.Partition
 		if view != nil {
@@ -119,30 +119,32 @@ func fillsDue(view *ledger.View, selected kadm.TopicDetails) (due kadm.TopicsSet
 		}
 		switch {
 		case e == nil:
-			due.Add(p.Topic, p.Partition) // The ledger doesn't know the partition yet.
+			toFill.Add(p.Topic, p.Partition) // The ledger has no entry for the partition yet.
 		case e.Record != nil && e.Log.Open() == nil:
-			due.Add(p.Topic, p.Partition) // The ledger has its state, but no log for it yet, so its copy has not begun.
+			toFill.Add(p.Topic, p.Partition) // The partition has a state in the ledger, but copying has not begun.
 		case p.Partition == 0 && !view.FilledForDetach(p.Topic):
-			unfilled = append(unfilled, p.Topic) // The copy has begun without a fill. Partition 0 stands for the topic.
+			// The copy has begun without a fill. Only partition 0 is considered, so that the topic is listed once.
+			unfilled = append(unfilled, p.Topic)
 		}
 	})
 	slices.Sort(unfilled)
-	return due, unfilled
+	return toFill, unfilled
 }
 
-// fillTargets returns how far each partition would be filled, and which topics get room.
+// fillTargets returns the offset up to which each partition would be filled. It also returns the topics whose fill would go beyond the
+// source's end, to leave room for holes.
 func fillTargets(
 	ctx context.Context,
 	m *config.Mirror,
-	src *side,
-	due kadm.TopicsSet,
+	src *checkedCluster,
+	toFill kadm.TopicsSet,
 	omitted map[partkey.Key]float64,
 ) (map[partkey.Key]int64, []string, error) {
 	always, err := mirror.NewTopicFilter(m.SameOffsets.RoomFor, nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	names := due.Topics()
+	names := toFill.Topics()
 	configs, errConfigs := ask.TopicConfigs(ctx, src.cl, names...)
 	starts, ends, errEnds := ask.Bounds(ctx, src.cl, logread.HighWatermark, names...)
 	if err := errors.Join(errConfigs, errEnds); err != nil {
@@ -150,7 +152,7 @@ func fillTargets(
 	}
 	var mu sync.Mutex
 	targets := map[partkey.Key]int64{}
-	roomy := []string{}
+	withRoom := []string{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(16)
 	for _, topic := range names {
@@ -165,9 +167,9 @@ func fillTargets(
 			mu.Lock()
 			defer mu.Unlock()
 			if holes {
-				roomy = append(roomy, topic)
+				withRoom = append(withRoom, topic)
 			}
-			for n := range due[topic] {
+			for n := range toFill[topic] {
 				key := partkey.Of(topic, n)
 				start := starts.Of(topic, n).Offset
 				end := ends.Of(topic, n).Offset
@@ -180,5 +182,5 @@ func fillTargets(
 		})
 	}
 	err = g.Wait()
-	return targets, roomy, err
+	return targets, withRoom, err
 }

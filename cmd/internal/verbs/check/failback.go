@@ -17,22 +17,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// withRecords reports on destination topics with records that this mirror didn't write. The mirror will take over those
-// that the source has mirrored from here (failback), and leave the others alone. That is as it should be for those that the
-// source still mirrors from here, as a peer finds them.
-func (k *checker) withRecords(
+// checkNonEmptyTopics reports destination topics that contain records which this mirror didn't write. If the source has mirrored such a
+// topic from the destination earlier, the mirror will take the topic over in a failback. The mirror leaves all other such topics alone.
+//
+// If the source is still mirroring a topic from the destination, it is correct that the topic is left alone. This is the normal case for a
+// peer, which is a second Lockstep that is set up to mirror in the opposite direction.
+func (k *checker) checkNonEmptyTopics(
 	ctx context.Context,
 	m *config.Mirror,
-	src, dst *side,
+	src, dst *checkedCluster,
 	have kadm.TopicDetails,
 	full map[string]map[int32]int64,
 ) {
 	names := slices.Sorted(maps.Keys(full))
-	there, err := ask.Topics(ctx, src.cl, names...)
+	srcTopics, err := ask.Topics(ctx, src.cl, names...)
 	var v *ledger.View
-	err = cmp.Or(err, there.TopicErr())
+	err = cmp.Or(err, srcTopics.TopicErr())
 	if err == nil {
-		v, err = src.ledger(ctx)
+		v, err = src.loadLedger(ctx)
 	}
 	if err != nil {
 		k.add(Fail, m.Name, "destination topics",
@@ -41,20 +43,20 @@ func (k *checker) withRecords(
 			names, err)
 		return
 	}
-	var foreign, shared, echoed []string
-	var cut int64
+	var foreign, shared, mirroredToSource []string
+	var toTruncate int64
 	for _, t := range names {
 		if v != nil && mirrorsFrom(v.Partition(t, 0), dst.meta.Cluster) {
-			echoed = append(echoed, t)
+			mirroredToSource = append(mirroredToSource, t)
 			continue
 		}
 		only, ok := int64(0), v != nil
 		for p, end := range full[t] {
 			up := int64(-1)
 			if ok {
-				up = sharedUpTo(v.Partition(t, p), v.OwnID(t, ledger.ID(there.Topic(t).ID)), dst.meta.Cluster, ledger.ID(have[t].ID))
+				up = sharedUpTo(v.Partition(t, p), v.OwnID(t, ledger.ID(srcTopics.Topic(t).ID)), dst.meta.Cluster, ledger.ID(have[t].ID))
 			}
-			if up < 0 && k.copyOf(t, p, dst.meta.Cluster) && v.Partition(t, p).Record.SourceTopicID == ledger.ID(have[t].ID) {
+			if up < 0 && k.wasMirroredFrom(t, p, dst.meta.Cluster) && v.Partition(t, p).Record.SourceTopicID == ledger.ID(have[t].ID) {
 				up = 0
 			}
 			ok = ok && up >= 0
@@ -65,48 +67,49 @@ func (k *checker) withRecords(
 			continue
 		}
 		shared = append(shared, t)
-		cut += only
+		toTruncate += only
 	}
 	if len(foreign) > 0 {
 		k.add(Fail, m.Name, "destination topics",
 			"%v hold records of another origin: they will be left alone; rename or delete them, or exclude them", foreign)
 	}
-	if len(shared)+len(echoed) == 0 {
+	if len(shared)+len(mirroredToSource) == 0 {
 		return
 	}
-	if !k.c.TwoWay() && !proxied(ctx, src) {
+	if !k.c.TwoWay() && !isBehindLockstep(ctx, src) {
 		k.add(Fail, m.Name, "destination topics",
 			"%v were mirrored by the source from here, and it is read without its Lockstep: set source.bootstrap to the addresses of that proxy",
-			slices.Concat(shared, echoed))
+			slices.Concat(shared, mirroredToSource))
 		return
 	}
-	if len(echoed) > 0 {
+	if len(mirroredToSource) > 0 {
 		k.add(OK, m.Name, "destination topics",
-			"%v are mirrored by the source from here: they stay ordinary topics until the clients move there", echoed)
+			"%v are mirrored by the source from here: they stay ordinary topics until the clients move there", mirroredToSource)
 	}
 	if len(shared) == 0 {
 		return
 	}
 	const what = "%v were mirrored by the source from here: they are taken over when the mirror starts, with what both sides share"
-	if cut == 0 {
+	if toTruncate == 0 {
 		k.add(OK, m.Name, "destination topics", what, shared)
 		return
 	}
 	k.add(Warn, m.Name, "destination topics", what+". That cuts %s that only this side has; lockstep diverged can still export them",
-		shared, plural.Of(cut, "offset"))
+		shared, plural.Of(toTruncate, "offset"))
 }
 
-// mirrorsFrom reports whether a partition of the source is itself a copy, of the cluster with the given id. p is its entry in
-// the source's ledger.
+// mirrorsFrom reports whether a partition of the source is itself being mirrored from the cluster with the given id. p is the partition's
+// entry in the source's ledger.
 func mirrorsFrom(p *ledger.Partition, cluster string) bool {
 	if p == nil || p.Record == nil {
-		return false // The source's ledger has no readable state for it.
+		return false // The source's ledger has no readable state for the partition.
 	}
 	return p.Record.SourceCluster == cluster && p.Record.State.Active() // Active includes PAUSED and FAILED, but not STOPPED.
 }
 
-// sharedUpTo returns the offset below which the source's partition equals the destination's, according to the source's
-// ledger. It returns -1 if that ledger has no valid pair. source is the current id of the source's topic.
+// sharedUpTo returns the offset below which the source's partition equals the destination's. That is the first offset that was not mirrored
+// before a failover, as stored in the source's ledger. sharedUpTo returns -1 if the ledger has no valid such offset for the destination's
+// cluster id and topic id. source is the current id of the source's topic.
 func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic ledger.ID) int64 {
 	if p == nil || p.Record == nil || p.Record.TopicID != source {
 		return -1
@@ -121,15 +124,15 @@ func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic led
 }
 
 // readLedger reads a cluster's ledger. It returns nil if there is none.
-func readLedger(ctx context.Context, s *side) (*ledger.View, error) {
+func readLedger(ctx context.Context, s *checkedCluster) (*ledger.View, error) {
 	if name, err := ledger.Locate(ctx, s.cl); err != nil || name == "" {
 		return nil, err
 	}
 	return ledger.ReadOnce(ctx, ledger.ViewOptions{Client: s.opts, Logger: slog.New(slog.DiscardHandler)})
 }
 
-// proxied reports whether a side is reached through a Lockstep.
-func proxied(ctx context.Context, s *side) bool {
+// isBehindLockstep reports whether the cluster's address leads to a Lockstep proxy, and not directly to the brokers.
+func isBehindLockstep(ctx context.Context, s *checkedCluster) bool {
 	resp, err := ask.Versions().RequestWith(ctx, s.cl)
 	if err != nil {
 		return false

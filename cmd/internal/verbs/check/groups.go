@@ -14,14 +14,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// groupsLookedAt bounds how many groups are tried.
-const groupsLookedAt = 200
+// maxGroupsChecked limits the number of groups on which the rights are tested.
+const maxGroupsChecked = 200
 
-// groupsPolledInTime is how many groups of 100 partitions are polled in a second.
-const groupsPolledInTime = 200
+// groupsPolledPerSecond is the number of groups, with 100 partitions each, whose committed offsets the mirror can poll in one second.
+const groupsPolledPerSecond = 200
 
-// groups looks for the rights on the consumer groups that are carried over.
-func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) {
+// checkGroups checks that Lockstep's users have the necessary rights on the consumer groups whose offsets are mirrored.
+func (k *checker) checkGroups(ctx context.Context, m *config.Mirror, src, dst *checkedCluster) {
 	if !m.Groups.Enabled {
 		return
 	}
@@ -43,21 +43,21 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 	}
 	slices.Sort(names)
 	all := len(names)
-	names = names[:min(all, groupsLookedAt)]
-	k.deniedGroups(m, names, "DESCRIBE", "source", func(name string) error {
+	names = names[:min(all, maxGroupsChecked)]
+	k.reportDeniedGroups(m, names, "DESCRIBE", "source", func(name string) error {
 		_, err := src.adm.FetchOffsets(ctx, name)
 		return err
 	})
 	if dst != nil {
-		k.deniedGroups(m, names, "READ", "destination", func(name string) error { return tryCommit(ctx, dst, name) })
+		k.reportDeniedGroups(m, names, "READ", "destination", func(name string) error { return tryCommitRight(ctx, dst, name) })
 	}
 	if k.c.TwoWay() {
-		k.deniedGroups(m, names, "READ", "source", func(name string) error { return tryCommit(ctx, src, name) })
+		k.reportDeniedGroups(m, names, "READ", "source", func(name string) error { return tryCommitRight(ctx, src, name) })
 	}
 	switch hidden, err := grouprights.Probe(ctx, src.cl, m.Groups.Include); {
 	case err != nil:
 		const what = "whether the source's user may describe groups"
-		k.notKnown(what, m.Name, "groups", "it is not known "+what+": %v", err)
+		k.addUnknown(what, m.Name, "groups", "it is not known "+what+": %v", err)
 	case len(hidden) > 0 && all == 0:
 		k.add(Fail, m.Name, "groups", "%s", hidden.Explain(all))
 	case len(hidden) > 0:
@@ -65,15 +65,16 @@ func (k *checker) groups(ctx context.Context, m *config.Mirror, src, dst *side) 
 	default:
 		k.add(OK, m.Name, "groups", "consumer groups of the source that match: %d", all)
 	}
-	if all > groupsPolledInTime && errors.Is(grouprights.MayFollow(ctx, src.cl), kerr.TopicAuthorizationFailed) {
+	if all > groupsPolledPerSecond && errors.Is(grouprights.MayFollow(ctx, src.cl), kerr.TopicAuthorizationFailed) {
 		k.add(Warn, m.Name, "groups",
 			"%d groups are polled in turn, so their offsets may follow by more than a second: grant the source's user Read on topic %s",
 			all, grouprights.OffsetsTopic)
 	}
 }
 
-// tryCommit sends a heartbeat of an unknown member, which changes nothing and needs the same right as a commit.
-func tryCommit(ctx context.Context, s *side, group string) error {
+// tryCommitRight tests whether the user may commit offsets for a group. It sends a Heartbeat request for an unknown member, which changes
+// nothing and needs the same right as a commit.
+func tryCommitRight(ctx context.Context, s *checkedCluster, group string) error {
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group = group
 	req.MemberID = "lockstep-check"
@@ -84,7 +85,7 @@ func tryCommit(ctx context.Context, s *side, group string) error {
 	return kerr.ErrorForCode(resp.ErrorCode)
 }
 
-func (k *checker) deniedGroups(m *config.Mirror, names []string, right, where string, try func(name string) error) {
+func (k *checker) reportDeniedGroups(m *config.Mirror, names []string, right, where string, try func(name string) error) {
 	denied := make([]bool, len(names))
 	var g errgroup.Group
 	g.SetLimit(8)

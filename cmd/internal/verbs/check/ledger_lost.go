@@ -8,21 +8,22 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// lostLedger finds the topics that a start would refuse, because an earlier ledger has described them.
-func (k *checker) lostLedger(ctx context.Context, s *side) {
+// checkLostLedger reports topics that were mirrored under an earlier ledger that is now lost. Once Lockstep is started, it would refuse
+// requests for these topics.
+func (k *checker) checkLostLedger(ctx context.Context, s *checkedCluster) {
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	view, err := s.ledger(ctx)
+	view, err := s.loadLedger(ctx)
 	if err == nil {
-		k.lost, err = rescue.Lost(ctx, s.cl, view)
+		k.lostLedgerTopics, err = rescue.Lost(ctx, s.cl, view)
 	}
 	if err != nil {
 		k.add(Warn, s.where, "lost ledger",
 			"it is unknown whether an earlier ledger has left topics behind, and a first start waits until it knows: %v", err)
 	}
-	if len(k.lost) > 0 {
+	if len(k.lostLedgerTopics) > 0 {
 		k.add(Fail, s.where, "lost ledger", "%v were mirrored here, and the ledger that knew their offsets is lost. "+
 			"Keep them, because they may hold the only copy of their records: "+
-			"import an export of the ledger, or run %s", k.lost, problem.Run("ledger rebuild"))
+			"import an export of the ledger, or run %s", k.lostLedgerTopics, problem.Run("ledger rebuild"))
 	}
 }

@@ -13,12 +13,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// ledgerName warns of a topic with the ledger's former name, and of failovers that only the ledger would describe.
-func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.TopicInfo) {
+// checkLedgerName warns if a topic has, or will get, the name that earlier releases gave the ledger. It also warns if Lockstep can't use
+// the topic __lockstep_stops, because failovers would then be stored only in the ledger.
+func (k *checker) checkLedgerName(ctx context.Context, s *checkedCluster, at ledger.TopicInfo) {
 	const why = "which Kafka plans to take for a topic of its own (KIP-1279)"
 	switch {
 	case at.Name != ledger.FormerTopic:
-		if former := ledger.DescribeTopic(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.newest && former.Err == nil && !former.IsInternal {
+		if former := ledger.DescribeTopic(ctx, s.adm, ledger.FormerTopic, at.Replicas); s.atLeastKafka44 && former.Err == nil && !former.IsInternal {
 			k.add(Warn, s.where, "ledger's name",
 				"an empty topic keeps earlier releases of Lockstep away from the name %s, %s: "+
 					"delete that topic just before you upgrade the brokers beyond Kafka 4.4", former.Name, why)
@@ -40,7 +41,7 @@ func (k *checker) ledgerName(ctx context.Context, s *side, at ledger.TopicInfo) 
 	switch {
 	case errors.Is(err, kerr.TopicAuthorizationFailed),
 		stops.Err == nil && trial.Lacking(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
-		k.add(Warn, s.where, "rights", "the user needs %s, and lacks some of that, %s", rights.Stops(), harm)
+		k.add(Warn, s.where, "rights", "the user needs %s, and lacks some of that, %s", rights.FailoverBackup(), harm)
 	case trial.Refused(err):
 		k.add(Warn, s.where, "ledger", "the brokers refuse the topic %s, %s: %v", stops.Name, harm, err)
 	}

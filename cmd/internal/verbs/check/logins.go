@@ -15,11 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// loginTimeout is what each entry of the users file adds to stepTimeout.
+// loginTimeout is the time that is added to the timeout of checkLogins for each entry of the users file.
 const loginTimeout = 30 * time.Millisecond
 
-// logins tries the users file and the listeners' ports from this machine, at each cluster that could be reached.
-func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) {
+// checkLogins tries the logins of the users file, and connects to the broker ports to which the listeners lead. It does so from this
+// machine, at each cluster that could be reached.
+func (k *checker) checkLogins(ctx context.Context, c *config.Config, sides [2]*checkedCluster) {
 	files, broken := users.Open(c)
 	k.users = files
 	if broken != nil {
@@ -46,16 +47,17 @@ func (k *checker) logins(ctx context.Context, c *config.Config, sides [2]*side) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+loginTimeout*time.Duration(len(files.Table().All())))
 	defer cancel()
-	proof := k.prover.Once(ctx)
+	results := k.prover.Once(ctx)
 	for i, s := range sides {
 		if s != nil {
-			k.proven(proof, epoch.Side(i), c.LoginClusters()[i].Name)
+			k.reportLogins(results, epoch.Side(i), c.LoginClusters()[i].Name)
 		}
 	}
 }
 
-// proven reports one side. A password that no client was seen with only warns, because its mechanism is a guess.
-func (k *checker) proven(proof *needs.LoginReport, side epoch.Side, name string) {
+// reportLogins adds the findings of checkLogins for one cluster. A refused password is only a warning if the login is not swapped and no
+// client has been observed to use it, because the SASL mechanism was then guessed.
+func (k *checker) reportLogins(results *needs.LoginReport, side epoch.Side, name string) {
 	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
 		level := Warn
 		p := problem.Problem{}
@@ -70,7 +72,7 @@ func (k *checker) proven(proof *needs.LoginReport, side epoch.Side, name string)
 			k.findings[len(k.findings)-1].Unknown = "whether cluster " + name + " accepts all logins"
 		}
 	}
-	for _, p := range proof.Ports {
+	for _, p := range results.Ports {
 		switch {
 		case p.Side != side:
 		case p.State == needs.Accepted:
@@ -80,7 +82,7 @@ func (k *checker) proven(proof *needs.LoginReport, side epoch.Side, name string)
 		}
 	}
 	accepted := 0
-	for _, o := range proof.Outcomes {
+	for _, o := range results.Outcomes {
 		switch {
 		case o.Side != side, o.State == needs.Missing && !o.Swap:
 		case o.State == needs.Accepted:

@@ -17,18 +17,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// expiryNotice is how long before its end an authority is warned of.
+// expiryNotice is how long before a certificate authority expires the check begins to warn.
 const expiryNotice = 14 * 24 * time.Hour
 
-// identities tries the client_identity of each listener that leads to a cluster: the source of m, or the destination if
-// m is nil.
-func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
+// checkClientIdentities tests whether a cluster's brokers accept the certificates that the listeners issue for clients (client_identity). s
+// is the source of m, or the destination if m is nil. Only the listeners that lead to s are tested.
+func (k *checker) checkClientIdentities(ctx context.Context, s *checkedCluster, m *config.Mirror) {
 	settings := k.c.Destination.TLS
 	if m != nil {
 		settings = m.Source.TLS
 	}
 	cluster := k.c.LoginClusters()[1]
-	if k.first {
+	if k.intoFirstCluster {
 		cluster = k.c.LoginClusters()[0]
 	}
 	for i := range k.c.Listeners {
@@ -41,7 +41,9 @@ func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
 		case err != nil:
 			k.add(Fail, s.where, "identity", "%v", err)
 		case issuer == nil:
-		case l.Swaps(cluster): // these brokers need not ask for a certificate, and the trials of the logins show one if they do
+		case l.Swaps(cluster):
+			// The listener swaps logins for this cluster, so the brokers need not request a certificate. If they do request one,
+			// checkLogins presents it.
 		case !settings.Enabled || l.At[cluster.Name].Plaintext:
 			k.add(Warn, s.where, "identity", "%s has no effect at these brokers, because they are reached without TLS", key)
 		default:
@@ -51,8 +53,9 @@ func (k *checker) identities(ctx context.Context, s *side, m *config.Mirror) {
 	}
 }
 
-// tryIdentity shows each broker a certificate for a name that nobody has. port is 0 for the one that Lockstep uses.
-func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, issuer *tlsconf.Issuer) (Level, string) {
+// tryIdentity connects to each broker with a certificate that issuer has signed for an unused name. If port is 0, tryIdentity connects to
+// the brokers' ports that Lockstep itself uses.
+func tryIdentity(ctx context.Context, s *checkedCluster, settings config.TLS, port int, issuer *tlsconf.Issuer) (Level, string) {
 	files, err := settings.WithCertificate(config.BrokerCertificate{}).Client(s.where)
 	if err != nil {
 		return Fail, err.Error()
@@ -81,9 +84,9 @@ func tryIdentity(ctx context.Context, s *side, settings config.TLS, port int, is
 			return Fail, fmt.Sprintf("broker %d does not accept its certificates: "+
 				"add ca_cert_file to the brokers' truststore, and compare the clocks (%v)", b.NodeID, err)
 		case err != nil:
-			return Fail, fmt.Sprintf("it could not be tried at broker %d: %v", b.NodeID, explain(err))
+			return Fail, fmt.Sprintf("it could not be tried at broker %d: %v", b.NodeID, withRemedy(err))
 		}
-		_ = c.Close() // it has answered
+		_ = c.Close() // the connection has succeeded, so an error doesn't matter
 		if !asked {
 			return Warn, fmt.Sprintf("broker %d asks for no certificate, so clients without SASL are anonymous there: "+
 				"set its ssl.client.auth to required", b.NodeID)

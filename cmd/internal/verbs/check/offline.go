@@ -29,32 +29,32 @@ func Offline(c *config.Config) []Finding {
 	for i := range c.Listeners {
 		where := fmt.Sprintf("listeners[%d]", i)
 		_, err := c.Listeners[i].TLS.Server(where)
-		k.loaded(where, err)
+		k.warnIfUnloadable(where, err)
 		_, err = c.Listeners[i].Issuer(&tlsconf.OwnNames{})
-		k.loaded(where, err)
-		k.loaded(where, brokerCertificate(c, &c.Listeners[i]))
+		k.warnIfUnloadable(where, err)
+		k.warnIfUnloadable(where, loadBrokerCertificate(c, &c.Listeners[i]))
 	}
 	for _, i := range c.LedgerClusters() {
 		into := checkerInto(c, i)
 		_, _, err := brokerlogin.Destination(network.OS{}, into.c.Destination)
-		into.loaded(into.name, err)
+		into.warnIfUnloadable(into.name, err)
 		k.findings = append(k.findings, into.findings...)
 	}
-	if !c.TwoWay() { // otherwise the source is among those
+	if !c.TwoWay() { // otherwise the loop above has checked the source too
 		for i := range c.Mirrors {
 			_, _, err := brokerlogin.Source(network.OS{}, c.Mirrors[i].Source)
-			k.loaded(cmp.Or(c.ClusterNames()[0], c.Mirrors[i].Name), err)
+			k.warnIfUnloadable(cmp.Or(c.ClusterNames()[0], c.Mirrors[i].Name), err)
 		}
 	}
 	_, err := users.Open(c)
-	k.loaded("users_file", err)
-	k.loaded("admin", admin.CheckTokens(c.Admin.TokenFile, c.Admin.ReadTokenFile))
-	k.settings()
+	k.warnIfUnloadable("users_file", err)
+	k.warnIfUnloadable("admin", admin.CheckTokens(c.Admin.TokenFile, c.Admin.ReadTokenFile))
+	k.checkSettings()
 	return k.findings
 }
 
-// brokerCertificate loads that of a listener, for each cluster that it leads to.
-func brokerCertificate(c *config.Config, l *config.Listener) error {
+// loadBrokerCertificate loads a listener's broker_certificate for each cluster that the listener leads to, and returns the first error.
+func loadBrokerCertificate(c *config.Config, l *config.Listener) error {
 	if l.BrokerCertificate == (config.BrokerCertificate{}) {
 		return nil
 	}
@@ -66,7 +66,7 @@ func brokerCertificate(c *config.Config, l *config.Listener) error {
 	for _, t := range clusters {
 		own, err := t.Client("")
 		if err != nil {
-			continue // The cluster's own finding names it.
+			continue // This error is reported in the finding about the cluster.
 		}
 		_, err = t.ForClients("broker_certificate", l.BrokerCertificate, own)
 		if err != nil {
@@ -76,17 +76,17 @@ func brokerCertificate(c *config.Config, l *config.Listener) error {
 	return nil
 }
 
-func (k *checker) loaded(where string, err error) {
+func (k *checker) warnIfUnloadable(where string, err error) {
 	if err != nil {
 		k.add(Warn, where, "files", "Lockstep would not start on this machine: %v", err)
 	}
 }
 
-// repeatsOrClass matches the parts of an expression in which a comma is no mistake.
+// repeatsOrClass matches the parts of a regular expression in which a comma is legitimate: repetition counts and character classes.
 var repeatsOrClass = regexp.MustCompile(`\{\d+,\d*\}|\[[^]]*\]`)
 
-// commas warns of several topics in one expression, as MirrorMaker's files have them.
-func (k *checker) commas(m *config.Mirror) {
+// checkCommas warns if one topic expression lists several topics separated by commas, as is usual in MirrorMaker's configuration.
+func (k *checker) checkCommas(m *config.Mirror) {
 	for _, x := range slices.Concat(m.Topics.Include, m.Topics.Exclude) {
 		if strings.Contains(repeatsOrClass.ReplaceAllString(x, ""), ",") {
 			k.add(Warn, m.Name, "topics", "%q has a comma, which no topic's name has: make each topic an entry of its own in the list", x)
@@ -94,8 +94,9 @@ func (k *checker) commas(m *config.Mirror) {
 	}
 }
 
-// ports fails if the admin API needs a port that another address of the file has. The file's own check compares the listeners.
-func (k *checker) ports() {
+// checkAdminPorts reports a failure if an admin address uses the same port as another address in the configuration. Conflicts between
+// listeners are already found when the configuration is loaded.
+func (k *checker) checkAdminPorts() {
 	type opened struct {
 		key, host string
 		ports     config.PortRange
@@ -118,7 +119,7 @@ func (k *checker) ports() {
 			if !samePort {
 				continue
 			}
-			// The same port can be opened on two different addresses, unless one of them stands for all addresses of the machine.
+			// The same port can be opened on two different addresses, unless one of them is a wildcard such as 0.0.0.0.
 			if x.host == o.host || everywhere(x.host) || everywhere(o.host) {
 				k.add(Fail, "file", x.key, "%s has port %d too, so Lockstep would not start: choose another", o.key, n)
 			}
@@ -127,11 +128,11 @@ func (k *checker) ports() {
 	}
 }
 
-// settings names valid settings that can't work, or are probably not meant.
-func (k *checker) settings() {
-	k.ports()
+// checkSettings reports settings that pass validation, but that can't work or are probably unintended.
+func (k *checker) checkSettings() {
+	k.checkAdminPorts()
 	for i := range k.c.Mirrors {
-		k.commas(&k.c.Mirrors[i])
+		k.checkCommas(&k.c.Mirrors[i])
 		if m := &k.c.Mirrors[i]; k.c.Instance.ID == "" && m.UncleanLeaderElection {
 			k.add(Warn, m.Name, "instance.id",
 				"it is not set, and unclean_leader_election is on: after an instance is killed, "+

@@ -21,12 +21,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// probeTopic is created for one batch and deleted again.
+// probeTopic is a temporary topic that the checks create on the destination for their tests, and delete again.
 const probeTopic = ledger.ProbeTopic
 
-// probe writes one stamped batch to the destination and reads it back, because Lockstep depends on brokers preserving
-// stamps.
-func (k *checker) probe(ctx context.Context, s *side, _ brokerlogin.Security) {
+// checkStamps writes one batch to the destination and reads it back. The batch has a stamp, which is a source offset and leader epoch
+// stored in header fields, as in every mirrored batch. Lockstep depends on brokers leaving these fields unchanged.
+func (k *checker) checkStamps(ctx context.Context, s *checkedCluster, _ brokerlogin.Security) {
 	err := k.probeStamp(ctx, s)
 	if err != nil {
 		k.add(Fail, s.where, "stamp", "%v", err)
@@ -35,7 +35,7 @@ func (k *checker) probe(ctx context.Context, s *side, _ brokerlogin.Security) {
 	k.add(OK, s.where, "stamp", "a mirrored batch comes back as it was written (topic %s, deleted again)", probeTopic)
 }
 
-func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
+func (k *checker) probeStamp(ctx context.Context, s *checkedCluster) (err error) {
 	if _, err := s.adm.CreateTopic(ctx, 1, -1, nil, probeTopic); err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
 		return fmt.Errorf("create topic %s for the probe (needs Create): %w", probeTopic, err)
 	}
@@ -48,7 +48,7 @@ func (k *checker) probeStamp(ctx context.Context, s *side) (err error) {
 	if err != nil {
 		return err
 	}
-	k.noHold = mirror.TryHold(ctx, s.adm, probeTopic)
+	k.cleanerRefusal = mirror.TryHold(ctx, s.adm, probeTopic)
 	leader := s.cl.Broker(int(t.Partitions[0].Leader))
 	want := protocol.Stamp{V: 1<<50 - 2, Hole: 7, Flags: 4, Gen: 321, Epoch: 654}
 	batch := oneRecord()
@@ -100,7 +100,7 @@ func awaitLeader(ctx context.Context, cl *kgo.Client) (kadm.TopicDetail, error) 
 	}
 }
 
-func readBack(ctx context.Context, s *side, t kadm.TopicDetail, offset int64) (protocol.Batch, error) {
+func readBack(ctx context.Context, s *checkedCluster, t kadm.TopicDetail, offset int64) (protocol.Batch, error) {
 	for {
 		freq := kmsg.NewPtrFetchRequest()
 		freq.ReplicaID = -1
@@ -138,7 +138,7 @@ func readBack(ctx context.Context, s *side, t kadm.TopicDetail, offset int64) (p
 	}
 }
 
-// oneRecord is a batch with one record, as a client would send it.
+// oneRecord returns a batch with one record, as a client would send it.
 func oneRecord() protocol.Batch {
 	now := time.Now().UnixMilli()
 	body := []byte{0, 0, 0, 1, 10, 'p', 'r', 'o', 'b', 'e', 0} // attributes, time and offset deltas, no key, value, no headers

@@ -16,19 +16,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// ledgerRights tests the rights that the ledger and the instances' group need. Its
-// only side effect is that a new cluster creates its internal topics, as it would
-// for any client.
-func (k *checker) ledgerRights(ctx context.Context, s *side) {
+// checkLedgerRights tests the rights that Lockstep needs for the ledger and for the instances' consumer group. The only side effect is that
+// a new cluster creates its internal topics, as it would for any client.
+func (k *checker) checkLedgerRights(ctx context.Context, s *checkedCluster) {
 	bad := false
 	for _, try := range []struct {
 		what  string
 		right rights.Grant
-		do    func(context.Context, *side) error
+		do    func(context.Context, *checkedCluster) error
 	}{
-		{"the group " + mirror.Group, rights.Instances(), joinGroup},
-		{"the transactions of the ledger", rights.LedgerTransactions(), endTxn},
-		{"the ledger's topic", rights.Ledger(), k.ledgerTopic},
+		{"the group " + mirror.Group, rights.Instances(), tryInstancesGroup},
+		{"the transactions of the ledger", rights.LedgerTransactions(), tryLedgerTxn},
+		{"the ledger's topic", rights.Ledger(), k.checkLedgerTopic},
 	} {
 		tctx, cancel := context.WithTimeout(ctx, connectTimeout)
 		err := try.do(tctx, s)
@@ -49,10 +48,9 @@ func (k *checker) ledgerRights(ctx context.Context, s *side) {
 	}
 }
 
-// spoolRights warns if the user lacks rights on the spool topics. A broker lists
-// a user's rights only for a topic that exists. Before there is one, only Create
-// and Describe can be tested without a change to the cluster.
-func (k *checker) spoolRights(ctx context.Context, s *side) {
+// checkSpoolRights warns if the user is missing rights on the spool topics. A broker lists a user's rights only for a topic that exists.
+// Until a spool topic exists, only Create and Describe can be tested without changing the cluster.
+func (k *checker) checkSpoolRights(ctx context.Context, s *checkedCluster) {
 	prefix := rights.Spool().Name
 	sample := prefix + "_check"
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
@@ -68,7 +66,7 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 	if _, err := ask.Topic(ctx, s.cl, sample); errors.Is(err, kerr.TopicAuthorizationFailed) {
 		lacks = append(lacks, "DESCRIBE")
 	}
-	all, _ := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, s.cl) // other steps report a cluster that does not answer
+	all, _ := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, s.cl) // other checks report a cluster that doesn't respond
 	for _, t := range all.Topics.Sorted() {
 		l := trial.Lacking(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
 		if l != "" && strings.HasPrefix(t.Topic, prefix) {
@@ -83,19 +81,22 @@ func (k *checker) spoolRights(ctx context.Context, s *side) {
 	}
 }
 
-func joinGroup(ctx context.Context, s *side) error { return trial.Group(ctx, s.cl, mirror.Group) }
+func tryInstancesGroup(ctx context.Context, s *checkedCluster) error {
+	return trial.Group(ctx, s.cl, mirror.Group)
+}
 
-func endTxn(ctx context.Context, s *side) error {
+func tryLedgerTxn(ctx context.Context, s *checkedCluster) error {
 	return trial.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")
 }
 
-// ledgerTopic checks the rights on the ledger's topic, or validates its creation.
-func (k *checker) ledgerTopic(ctx context.Context, s *side) error {
+// checkLedgerTopic checks the ledger's topic and the user's rights on it. If the topic doesn't exist yet, checkLedgerTopic checks that it
+// can be created.
+func (k *checker) checkLedgerTopic(ctx context.Context, s *checkedCluster) error {
 	at, err := ledger.FindTopic(ctx, s.adm, k.c.Destination.LedgerReplicationFactor)
 	if err != nil {
 		return fmt.Errorf("topic %s: %w", at.Name, err)
 	}
-	k.ledgerName(ctx, s, at)
+	k.checkLedgerName(ctx, s, at)
 	t, rf := at.TopicDetail, at.Replicas
 	switch {
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):

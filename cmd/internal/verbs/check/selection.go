@@ -17,12 +17,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// deselected names each mirrored topic that this file no longer selects. It needs
-// no source, because excluding a topic opens it while the source is down too.
-func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, dst *side) {
+// checkDeselected warns about each mirrored topic that the configuration no longer selects. It doesn't use the source, because excluding a
+// topic fails the topic over even while the source is down.
+func (k *checker) checkDeselected(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, dst *checkedCluster) {
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	v, err := dst.ledger(ctx)
+	v, err := dst.loadLedger(ctx)
 	if err != nil {
 		k.add(Warn, m.Name, "selection", "it is unknown which topics this file would open for writes, because the ledger can't be read: %v",
 			err)
@@ -30,19 +30,19 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 	if err != nil || v == nil {
 		return
 	}
-	told := ""
+	lastWarned := ""
 	for _, p := range v.All() {
 		switch r := p.Record; {
-		case p.Topic == told:
+		case p.Topic == lastWarned:
 			continue // One warning for each topic is enough.
 		case r == nil || !m.HasName(r.Mirror):
-			continue // Its state can't be read, or it belongs neither to this mirror nor to one of its waves.
+			continue // The partition's state can't be read, or the partition belongs neither to this mirror nor to one of its waves.
 		case r.State == epoch.StateStopped:
-			continue // It has failed over, and so is open for writes already.
+			continue // The partition has failed over, so it is already open for writes.
 		case filter.Match(p.Topic):
-			continue // The file still selects the topic.
+			continue // The configuration still selects the topic.
 		}
-		told = p.Topic
+		lastWarned = p.Topic
 		if filter.Excluded(p.Topic) && m.Topics.OnExclude != config.OnExcludeHold {
 			k.add(Warn, m.Name, "selection",
 				"topic %s would be failed over and opened for writes, because topics.exclude matches it: "+
@@ -55,15 +55,17 @@ func (k *checker) deselected(ctx context.Context, m *config.Mirror, filter *mirr
 
 var topicName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 
-// hidden reports whether missing rights explain why an expression of
-// topics.include matches nothing. A broker leaves the topics that a user may not
-// describe out of its list. Asked for a name, it refuses whether or not the topic
-// exists, so one name that the expression could match shows the missing right.
-func (k *checker) hidden(
+// checkUnmatchedIncludes adds a finding for each expression in topics.include that matches no topic of the source. It reports whether
+// missing rights are the reason for any of them.
+//
+// A broker that lists all topics omits the topics that the user may not describe. But if a request names such a topic, the broker responds
+// with an authorisation error, whether or not the topic exists. So a request for one name that the expression could match reveals the
+// missing right.
+func (k *checker) checkUnmatchedIncludes(
 	ctx context.Context,
 	m *config.Mirror,
 	filter *mirror.TopicFilter,
-	src *side,
+	src *checkedCluster,
 	visible kadm.TopicDetails,
 	selected int,
 ) (found bool) {
@@ -73,7 +75,7 @@ func (k *checker) hidden(
 		if err != nil || slices.ContainsFunc(names, one.Match) {
 			continue
 		}
-		name, literal := regexp.MustCompile(x).LiteralPrefix() // config has compiled it before
+		name, literal := regexp.MustCompile(x).LiteralPrefix() // loading the configuration has shown that x compiles
 		switch {
 		case topicName.MatchString(x):
 			name, literal = x, true
@@ -84,7 +86,7 @@ func (k *checker) hidden(
 			continue
 		}
 		if _, err := ask.Topic(ctx, src.cl, name); !errors.Is(err, kerr.TopicAuthorizationFailed) {
-			if selected > 0 { // otherwise the caller says that nothing is selected
+			if selected > 0 { // otherwise the caller reports that no topic is selected
 				k.add(Warn, m.Name, "topics",
 					"%q of topics.include matches no topic of the source: correct it, unless its topics are yet to come", x)
 			}

@@ -8,22 +8,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
-// farApart is the round trip between the clusters from which the brokers' default TCP window is worth a warning.
-const farApart = 20 * time.Millisecond
+// longRoundTrip is the round-trip time between the clusters from which the brokers' default TCP window is small enough for a warning.
+const longRoundTrip = 20 * time.Millisecond
 
-// window warns of a source whose send buffers are small for its distance. The check may run at either cluster's site, or at neither.
-// The difference of the two round trips is the least that can lie between the clusters.
-func (k *checker) window(ctx context.Context, src, dst *side) {
+// checkTCPWindow warns if the source brokers' send buffers are too small for the round-trip time between the clusters. The check may run at
+// either cluster's site, or at neither. So it measures the round trip to each cluster, and uses the difference, which is a lower bound of
+// the round trip between the clusters.
+func (k *checker) checkTCPWindow(ctx context.Context, src, dst *checkedCluster) {
 	if dst == nil {
 		return
 	}
-	there := src.roundTrip(ctx)
-	here := dst.roundTrip(ctx)
-	apart := (there - here).Abs()
-	if there == 0 || here == 0 || apart < farApart {
+	toSource := src.measureRoundTrip(ctx)
+	toDestination := dst.measureRoundTrip(ctx)
+	apart := (toSource - toDestination).Abs()
+	if toSource == 0 || toDestination == 0 || apart < longRoundTrip {
 		return
 	}
-	brokers, _ := ask.BrokerConfigs(ctx, src.cl, src.meta.Brokers.NodeIDs()...) // each has its error
+	brokers, _ := ask.BrokerConfigs(ctx, src.cl, src.meta.Brokers.NodeIDs()...) // each broker's result has its own error
 	smallest := tcpwindow.Of(-1, apart)
 	unread := false
 	for _, c := range brokers {
@@ -42,10 +43,11 @@ func (k *checker) window(ctx context.Context, src, dst *side) {
 	}
 }
 
-// roundTrip returns the shortest of a few, or 0 if there is no answer.
-func (s *side) roundTrip(ctx context.Context) (shortest time.Duration) {
+// measureRoundTrip sends a few requests to one broker, and returns the shortest round-trip time. It returns 0 if the broker doesn't
+// respond.
+func (s *checkedCluster) measureRoundTrip(ctx context.Context) (shortest time.Duration) {
 	for try := 0; try < 5 && len(s.meta.Brokers) > 0; try++ {
-		if shortest != 0 && shortest <= farApart/10 {
+		if shortest != 0 && shortest <= longRoundTrip/10 {
 			break // The cluster is so near that further tries would hardly change the estimate of the round trip between the clusters.
 		}
 		sent := time.Now()

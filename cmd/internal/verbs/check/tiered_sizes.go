@@ -18,21 +18,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// No API tells how much a partition has in remote storage, and the local records may be few or none. So the remote
-// offsets are counted, and a few reads of each topic show how many bytes an offset has.
+// No Kafka API returns how many bytes a partition has in remote storage, and the partition may have too few local records for an estimate.
+// So the check counts the offsets in remote storage, and reads a few samples of each topic to estimate the bytes per offset.
 
 const (
-	samples     = 4 // for each topic
-	sampleBytes = 256 << 10
+	samplesPerTopic = 4
+	sampleBytes     = 256 << 10
 )
 
-// remoteRange is the offsets that a partition has only in remote storage.
+// remoteRange is the range of a partition's offsets that exist only in Kafka's remote (tiered) storage. It is used to estimate how many
+// bytes the partition has in remote storage.
 type remoteRange struct {
 	partkey.Key
 	from, to int64
 }
 
-// remoteSizes estimates the bytes that partitions have only in remote storage. With an error, some topics are missing.
+// remoteSizes estimates how many bytes each partition has only in remote storage. If it returns an error, the result is missing some
+// topics.
 func remoteSizes(ctx context.Context, cl *kgo.Client, topics []string) (map[partkey.Key]float64, error) {
 	if len(topics) == 0 {
 		return nil, nil
@@ -66,7 +68,8 @@ func remoteSizes(ctx context.Context, cl *kgo.Client, topics []string) (map[part
 	return sizes, cmp.Or(failure, err)
 }
 
-// bytesPerOffset reads at places that are spread evenly over all the ranges' offsets. One read that succeeds is enough.
+// bytesPerOffset estimates the average bytes per offset, by reading at offsets that are spread evenly over all the ranges. It fails only if
+// all reads fail.
 func bytesPerOffset(ctx context.Context, cl *kgo.Client, ranges []remoteRange) (float64, error) {
 	var all int64
 	for _, r := range ranges {
@@ -74,13 +77,13 @@ func bytesPerOffset(ctx context.Context, cl *kgo.Client, ranges []remoteRange) (
 	}
 	var sum, taken float64
 	var failure error
-	for i := range int64(samples) {
-		at := all * (2*i + 1) / (2 * samples)
+	for i := range int64(samplesPerTopic) {
+		at := all * (2*i + 1) / (2 * samplesPerTopic)
 		n := 0
 		for ; at >= ranges[n].to-ranges[n].from; n++ {
 			at -= ranges[n].to - ranges[n].from
 		}
-		each, err := sample(ctx, cl, ranges[n], ranges[n].from+at)
+		each, err := sampleAt(ctx, cl, ranges[n], ranges[n].from+at)
 		failure = cmp.Or(failure, err)
 		if err == nil {
 			sum, taken = sum+each, taken+1
@@ -92,7 +95,7 @@ func bytesPerOffset(ctx context.Context, cl *kgo.Client, ranges []remoteRange) (
 	return sum / taken, nil
 }
 
-func sample(ctx context.Context, cl *kgo.Client, r remoteRange, at int64) (bytesPerOffset float64, _ error) {
+func sampleAt(ctx context.Context, cl *kgo.Client, r remoteRange, at int64) (bytesPerOffset float64, _ error) {
 	broker, target, err := ask.Leader(ctx, cl, r.Topic, r.Partition)
 	if err != nil {
 		return 0, err
@@ -103,7 +106,7 @@ func sample(ctx context.Context, cl *kgo.Client, r remoteRange, at int64) (bytes
 		var b protocol.Batch
 		b, rest, err = protocol.NextBatch(rest)
 		if err != nil || b.BaseOffset() >= r.to {
-			err = nil // a chunk may end inside a batch
+			err = nil // the fetched data may end inside a batch
 			break
 		}
 		bytes += int64(b.Size())

@@ -21,12 +21,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// topics checks the topics that the mirror selects, and returns them with their configs. It returns nil if they are unknown.
-func (k *checker) topics(
+// checkTopics checks the topics that the mirror selects, and returns them with their configs. It returns nil if the topics can't be
+// determined.
+func (k *checker) checkTopics(
 	ctx context.Context,
 	m *config.Mirror,
 	filter *mirror.TopicFilter,
-	src, dst *side,
+	src, dst *checkedCluster,
 ) (kadm.TopicDetails, kadm.ResourceConfigs) {
 	listed, err := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, src.cl)
 	if err != nil {
@@ -35,7 +36,7 @@ func (k *checker) topics(
 	}
 	all := listed.Topics
 	all.FilterInternal()
-	k.underscores(m, filter, all)
+	k.checkUnderscoreTopics(m, filter, all)
 	var names []string
 	selected := kadm.TopicDetails{}
 	partitions, bad := 0, 0
@@ -63,7 +64,7 @@ func (k *checker) topics(
 		}
 	}
 	slices.Sort(names)
-	if k.hidden(ctx, m, filter, src, all, len(names)) && len(names) == 0 {
+	if k.checkUnmatchedIncludes(ctx, m, filter, src, all, len(names)) && len(names) == 0 {
 		return nil, nil
 	}
 	if len(names) == 0 {
@@ -73,24 +74,24 @@ func (k *checker) topics(
 	if bad == 0 {
 		k.add(OK, m.Name, "topics", "%s with %s can be read", plural.Of(len(names), "topic"), plural.Of(partitions, "partition"))
 	}
-	configs, largest := k.sourceConfigs(ctx, m, src, names)
+	configs, largest := k.checkSourceConfigs(ctx, m, src, names)
 	if dst == nil {
 		return selected, configs
 	}
-	k.requestSize(ctx, m, dst, largest)
+	k.checkRequestSize(ctx, m, dst, largest)
 	have, err := ask.MetadataQuery{Topics: names, Rights: true}.Send(ctx, dst.cl)
 	if err := cmp.Or(err, have.TopicErr()); err != nil {
 		k.add(Fail, m.Name, "destination topics", "can't be listed (needs Describe on each of them): %v", err)
 		return selected, configs
 	}
-	k.existing(ctx, m, src, dst, have.Topics, names)
-	k.fit(ctx, m, dst, all, have.Topics, configs)
+	k.checkExistingTopics(ctx, m, src, dst, have.Topics, names)
+	k.checkDestinationTopics(ctx, m, dst, all, have.Topics, configs)
 	return selected, configs
 }
 
-// sourceConfigs returns the topics' configs and the size of the largest batch
-// that they accept.
-func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side, names []string) (_ kadm.ResourceConfigs, largest int64) {
+// checkSourceConfigs reads the configs of the source's topics. It returns the configs, and the size of the largest batch that any of the
+// topics accepts.
+func (k *checker) checkSourceConfigs(ctx context.Context, m *config.Mirror, src *checkedCluster, names []string) (_ kadm.ResourceConfigs, largest int64) {
 	rcs, err := src.adm.DescribeTopicConfigs(ctx, names...)
 	if err != nil {
 		k.add(Fail, m.Name, "configs", "topic configs of the source can't be read: %v", err)
@@ -116,13 +117,13 @@ func (k *checker) sourceConfigs(ctx context.Context, m *config.Mirror, src *side
 	return rcs, largest
 }
 
-// requestSize checks that the largest batch fits into one request to the destination's brokers. The topics' own limits
+// checkRequestSize checks that the largest batch fits into one request to the destination's brokers. The limits of the destination's topics
 // need no check, because the mirror sets them.
-func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, largest int64) {
+func (k *checker) checkRequestSize(ctx context.Context, m *config.Mirror, dst *checkedCluster, largest int64) {
 	const key = "socket.request.max.bytes"
 	brokers, err := ask.BrokerConfigs(ctx, dst.cl, dst.meta.Brokers.NodeIDs()...)
 	if err != nil {
-		return // groupTimeout has reported it
+		return // checkSessionTimeout has reported this error
 	}
 	for _, name := range slices.Sorted(maps.Keys(brokers)) {
 		if n := brokers[name].Int(key); n >= 0 && n < largest+1<<16 {
@@ -136,15 +137,15 @@ func (k *checker) requestSize(ctx context.Context, m *config.Mirror, dst *side, 
 		"batches up to %d bytes fit; topics are created with the source's max.message.bytes and open timestamp bounds", largest)
 }
 
-// existing finds topics on the destination that hold records of another
-// origin.
-func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side, have kadm.TopicDetails, names []string) {
+// checkExistingTopics checks the selected topics that already exist on the destination. It reports missing rights, and topics that contain
+// records which this mirror didn't write.
+func (k *checker) checkExistingTopics(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, have kadm.TopicDetails, names []string) {
 	at, err := ledger.Locate(ctx, dst.cl)
 	mirrored := at != "" || err != nil
 	var found []string
 	for _, name := range names {
 		t, ok := have[name]
-		if !ok || t.Err != nil || slices.Contains(k.lost, name) {
+		if !ok || t.Err != nil || slices.Contains(k.lostLedgerTopics, name) {
 			continue
 		}
 		found = append(found, name)
@@ -153,28 +154,29 @@ func (k *checker) existing(ctx context.Context, m *config.Mirror, src, dst *side
 		}
 	}
 	if len(found) == 0 {
-		if len(k.lost) == 0 {
+		if len(k.lostLedgerTopics) == 0 {
 			k.add(OK, m.Name, "destination topics", "none of the %d topics exists yet: they will be created", len(names))
 		}
 		return
 	}
 	foreign := found
 	if mirrored {
-		foreign = k.inLedger(ctx, m, dst, found, len(names))
+		foreign = k.checkLedgerMirrors(ctx, m, dst, found, len(names))
 	}
-	full, err := withRecords(ctx, dst, foreign)
+	full, err := nonEmptyPartitions(ctx, dst, foreign)
 	switch {
 	case err != nil:
 		k.add(Warn, m.Name, "destination topics", "%v", err)
 	case len(full) > 0:
-		k.withRecords(ctx, m, src, dst, have, full)
+		k.checkNonEmptyTopics(ctx, m, src, dst, have, full)
 	case !mirrored:
 		k.add(OK, m.Name, "destination topics", "%d of %d topics exist and are empty", len(found), len(names))
 	}
 }
 
-// inLedger checks that the ledger assigns the topics to this mirror, and returns those that the ledger doesn't know.
-func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, found []string, of int) (foreign []string) {
+// checkLedgerMirrors checks that the ledger assigns none of the topics to another mirror. It returns the topics that have no entry in the
+// ledger.
+func (k *checker) checkLedgerMirrors(ctx context.Context, m *config.Mirror, dst *checkedCluster, found []string, of int) (foreign []string) {
 	owners, err := mirrorsInLedger(ctx, dst)
 	if err != nil {
 		k.add(Fail, m.Name, "ledger", "it can't be read (needs Read and Describe on its topic): %v", err)
@@ -202,8 +204,8 @@ func (k *checker) inLedger(ctx context.Context, m *config.Mirror, dst *side, fou
 }
 
 // mirrorsInLedger maps each topic in the ledger to the name of its mirror.
-func mirrorsInLedger(ctx context.Context, s *side) (map[string]string, error) {
-	v, err := s.ledger(ctx)
+func mirrorsInLedger(ctx context.Context, s *checkedCluster) (map[string]string, error) {
+	v, err := s.loadLedger(ctx)
 	if v == nil {
 		return nil, err
 	}
@@ -216,8 +218,8 @@ func mirrorsInLedger(ctx context.Context, s *side) (map[string]string, error) {
 	return out, nil
 }
 
-// withRecords finds the partitions that hold records, and where they end.
-func withRecords(ctx context.Context, s *side, names []string) (map[string]map[int32]int64, error) {
+// nonEmptyPartitions returns the high watermark of each of the topics' partitions that holds records.
+func nonEmptyPartitions(ctx context.Context, s *checkedCluster, names []string) (map[string]map[int32]int64, error) {
 	starts, ends, _ := ask.Bounds(ctx, s.cl, logread.HighWatermark, names...)
 	absent := func(_ partkey.Key, err error) bool { return ask.Absent(err) }
 	if err := cmp.Or(starts.ErrExcept(absent), ends.ErrExcept(absent)); err != nil {

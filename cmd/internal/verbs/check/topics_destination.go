@@ -17,28 +17,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// fit compares each selected source topic with the destination's topic of that
-// name, or with the topic that would be created.
-func (k *checker) fit(ctx context.Context, m *config.Mirror, dst *side, sources, have kadm.TopicDetails, configs kadm.ResourceConfigs) {
+// checkDestinationTopics compares each selected source topic with the destination's topic of the same name, or with the topic that the
+// mirror would create.
+func (k *checker) checkDestinationTopics(ctx context.Context, m *config.Mirror, dst *checkedCluster, sources, have kadm.TopicDetails, configs kadm.ResourceConfigs) {
 	filter, err := mirror.NewConfigFilter(m.Configs.Include, m.Configs.Exclude)
 	if err != nil {
 		k.add(Fail, m.Name, "configs", "%v", err)
 		return
 	}
-	k.policies(ctx, m, filter, dst, have, configs)
+	k.checkPolicies(ctx, m, filter, dst, have, configs)
 	var doubtful []string
 	for _, rc := range configs {
 		if have.Has(rc.Name) {
-			k.sameTopic(ctx, m, dst, sources[rc.Name], have[rc.Name])
+			k.checkTopicMatches(ctx, m, dst, sources[rc.Name], have[rc.Name])
 		}
 		if len(mirror.ReviewConfigs(filter, rc.Configs, nil)) > 0 {
 			doubtful = append(doubtful, rc.Name)
 		}
 	}
-	here := destinationConfigs(ctx, m, dst, have, doubtful)
-	topics := map[string][]string{} // by warning, because broker defaults give many topics the same one
+	dstConfigs := destinationConfigs(ctx, m, dst, have, doubtful)
+	topics := map[string][]string{} // keyed by the warning's text, because broker defaults cause the same warning for many topics
 	for _, rc := range configs {
-		for _, text := range mirror.ReviewConfigs(filter, rc.Configs, here[rc.Name]) {
+		for _, text := range mirror.ReviewConfigs(filter, rc.Configs, dstConfigs[rc.Name]) {
 			topics[text] = append(topics[text], rc.Name)
 		}
 	}
@@ -48,12 +48,12 @@ func (k *checker) fit(ctx context.Context, m *config.Mirror, dst *side, sources,
 	}
 }
 
-// policies finds the topics for which the destination's policies refuse what the mirror would ask.
-func (k *checker) policies(
+// checkPolicies reports the topics that the destination's policies would not let the mirror create or configure as it needs to.
+func (k *checker) checkPolicies(
 	ctx context.Context,
 	m *config.Mirror,
 	filter mirror.ConfigFilter,
-	dst *side,
+	dst *checkedCluster,
 	have kadm.TopicDetails,
 	configs kadm.ResourceConfigs,
 ) {
@@ -69,7 +69,7 @@ func (k *checker) policies(
 			compacted = append(compacted, rc.Name)
 		}
 	}
-	topics := map[string][]string{} // by reason
+	topics := map[string][]string{} // keyed by the reason for the refusal
 	dispensable := map[string]bool{}
 	for name, err := range mirror.TryTopics(ctx, dst.adm, filter, m.MinCompactionLag.Std(), int16(m.ReplicationFactor), absent) {
 		topics[err.Error()] = append(topics[err.Error()], name)
@@ -86,38 +86,38 @@ func (k *checker) policies(
 			topics[why], why)
 	}
 	slices.Sort(compacted)
-	if len(compacted) > 0 && trial.Refused(k.noHold) {
+	if len(compacted) > 0 && trial.Refused(k.cleanerRefusal) {
 		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, "+
-			"because the brokers don't let their cleaner be switched off. A failover still works: %v", compacted, k.noHold)
+			"because the brokers don't let their cleaner be switched off. A failover still works: %v", compacted, k.cleanerRefusal)
 	}
 }
 
-// sameTopic finds a destination topic that can't be a copy of the source's.
-func (k *checker) sameTopic(ctx context.Context, m *config.Mirror, dst *side, source, have kadm.TopicDetail) {
+// checkTopicMatches reports a destination topic that can't be a copy of the source's topic. That is the case if the source's topic id has
+// changed, or if the destination's topic has more partitions.
+func (k *checker) checkTopicMatches(ctx context.Context, m *config.Mirror, dst *checkedCluster, source, have kadm.TopicDetail) {
 	level := Fail
-	if v, err := dst.ledger(ctx); err == nil && v != nil {
+	if v, err := dst.loadLedger(ctx); err == nil && v != nil {
 		switch p, id := v.Partition(source.Topic, 0), ledger.ID(source.ID); {
 		case p == nil || p.Record == nil || !m.HasName(p.Record.Mirror):
 		case p.Record.State == epoch.StateStopped:
-			level = Warn // it only matters for another start
-		case k.copied(source.Topic):
+			level = Warn // the topic has failed over, so a mismatch matters only for a failback
+		case k.sourceIsCopy(source.Topic):
 		case !id.IsZero() && !p.Record.SourceTopicID.IsZero() && id != p.Record.SourceTopicID:
 			k.add(Fail, m.Name, "topics",
 				"topic %s on the source is not the topic that was mirrored (its id is %s, not %s): it was deleted and created again, "+
 					"or source.bootstrap leads to another cluster", source.Topic, id, p.Record.SourceTopicID)
 		}
 	}
-	if here, there := len(have.Partitions), len(source.Partitions); here > there && source.Err == nil {
+	if dstCount, srcCount := len(have.Partitions), len(source.Partitions); dstCount > srcCount && source.Err == nil {
 		k.add(level, m.Name, "destination topics",
 			"topic %s has %d partitions on the destination but %d on the source, so it can't be mirrored: "+
-				"add partitions on the source, delete the destination's topic, or exclude it", source.Topic, here, there)
+				"add partitions on the source, delete the destination's topic, or exclude it", source.Topic, dstCount, srcCount)
 	}
 }
 
-// destinationConfigs returns the configs that topics have, or would inherit if
-// they were created. A topic is missing if the destination does not tell; the
-// warning then calls its values unknown.
-func destinationConfigs(ctx context.Context, m *config.Mirror, dst *side, have kadm.TopicDetails, names []string) map[string][]kadm.Config {
+// destinationConfigs returns the configs that the named topics have on the destination, or would inherit if they were created. A topic has
+// no configs in the result if the destination doesn't return them. The caller's warning then says that the values are unknown.
+func destinationConfigs(ctx context.Context, m *config.Mirror, dst *checkedCluster, have kadm.TopicDetails, names []string) map[string][]kadm.Config {
 	out := map[string][]kadm.Config{}
 	var present, absent []string
 	for _, name := range names {
@@ -132,7 +132,7 @@ func destinationConfigs(ctx context.Context, m *config.Mirror, dst *side, have k
 		out[rc.Name] = rc.Configs
 	}
 	if len(absent) > 0 {
-		// A trial creation returns the configs that would be in force (KIP-525).
+		// A CreateTopics request with validate_only returns the configs that the topic would have (KIP-525).
 		tried, _ := dst.adm.ValidateCreateTopics(ctx, 1, int16(cmp.Or(m.ReplicationFactor, -1)), nil, absent[0])
 		defaults := slices.Collect(maps.Values(tried[absent[0]].Configs))
 		for _, name := range absent {

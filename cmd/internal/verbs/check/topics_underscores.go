@@ -12,35 +12,36 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// underscores names the applications' topics that lose something for no other reason than their two leading underscores.
-// A file gets that from defaults, so its author may not know.
-func (k *checker) underscores(m *config.Mirror, filter *mirror.TopicFilter, all kadm.TopicDetails) {
+// checkUnderscoreTopics warns about applications' topics that are treated differently only because their names begin with two underscores.
+// Such a topic may not be mirrored, may not have its ACLs copied, or may not be protected by zero_loss. This follows from defaults, so the
+// configuration's author may be unaware of it.
+func (k *checker) checkUnderscoreTopics(m *config.Mirror, filter *mirror.TopicFilter, all kadm.TopicDetails) {
 	wide := config.DefaultMirror()
 	topics := wide.Topics.Exclude[0]
 	rules := wide.ACLs.Exclude[0]
-	// The file has been loaded, so its expressions compile.
+	// The configuration has been loaded, so its expressions compile.
 	meant, _ := mirror.NewTopicFilter(m.Topics.Include,
 		slices.DeleteFunc(slices.Clone(m.Topics.Exclude), func(x string) bool { return x == topics }))
-	asked, _ := mirror.NewTopicFilter(m.ZeroLoss.ProtectedTopics(), nil)
-	var left, mirrored, unprotected []string
+	zeroLossFilter, _ := mirror.NewTopicFilter(m.ZeroLoss.ProtectedTopics(), nil)
+	var excluded, mirrored, unprotected []string
 	for _, t := range all.Sorted() {
 		switch name := t.Topic; {
 		case !strings.HasPrefix(name, "__") || systopic.Is(name, t.IsInternal) || !meant.Match(name):
 		case !filter.Match(name):
-			left = append(left, name)
+			excluded = append(excluded, name)
 		default:
 			mirrored = append(mirrored, name)
-			if asked.Match(name) && !zeroloss.Coverable(name) {
+			if zeroLossFilter.Match(name) && !zeroloss.Coverable(name) {
 				unprotected = append(unprotected, name)
 			}
 		}
 	}
-	if len(left) > 0 {
+	if len(excluded) > 0 {
 		k.add(Warn, m.Name, "selection",
 			"%v would stay behind, because topics.exclude has %q, which is its default: to mirror them, give it %q instead",
-			left, topics, systopic.Expression())
+			excluded, topics, systopic.Expression())
 	}
-	if both := slices.Concat(left, mirrored); len(both) > 0 && m.ACLs.Enabled && slices.Contains(m.ACLs.Exclude, rules) {
+	if both := slices.Concat(excluded, mirrored); len(both) > 0 && m.ACLs.Enabled && slices.Contains(m.ACLs.Exclude, rules) {
 		k.add(Warn, m.Name, "selection",
 			"the ACLs of %v are not copied, because acls.exclude has %q, which is its default: give it %q instead",
 			both, rules, config.SystemACLs())

@@ -22,7 +22,7 @@ func TestWhatUnderscoresCostIsNamed(t *testing.T) {
 			all[name] = kadm.TopicDetail{Topic: name}
 		}
 		k := &checker{c: &config.Config{}}
-		k.underscores(&m, filter, all)
+		k.checkUnderscoreTopics(&m, filter, all)
 		return fmt.Sprint(k.findings)
 	}
 	require.Regexp(t, `__beat\W*would stay behind.*the ACLs of \W*__beat\W*are not copied`, said(config.DefaultMirror()))

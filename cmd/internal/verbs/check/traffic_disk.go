@@ -17,30 +17,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// load adds up what the mirrors have to carry.
-type load struct {
-	counted, rated int // mirrors whose partitions, and whose traffic, are known
-	partitions     int
-	mbs            float64
+// totalLoad is the number of partitions and the traffic of all mirrors together. `lockstep check` estimates an instance's CPU, memory and
+// latency from it.
+type totalLoad struct {
+	mirrorsCounted, mirrorsWithRate int // how many mirrors have a known number of partitions, and how many have a known traffic rate
+	partitions                      int
+	mbPerSecond                     float64
 }
 
-// traffic reports the size and the rate of a mirror's topics. A mirror needs neither, so it is no fault if the source
-// doesn't tell.
-func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetails, omitted map[partkey.Key]float64, t tiers) {
+// estimateTraffic reports the size and the write rate of a mirror's topics. Mirroring works without these figures, so the check doesn't
+// fail if the source doesn't provide them.
+func (k *checker) estimateTraffic(ctx context.Context, src *checkedCluster, topics kadm.TopicDetails, omitted map[partkey.Key]float64, t tieredTopics) {
 	set := topics.TopicsSet()
-	k.load.counted++
+	k.load.mirrorsCounted++
 	set.Each(func(string, int32) { k.load.partitions++ })
 	if len(set) == 0 {
-		k.load.rated++
+		k.load.mirrorsWithRate++
 		return
 	}
 	reading, cancel := context.WithTimeout(ctx, connectTimeout)
-	remote, unread := remoteSizes(reading, src.cl, t.tiered)
+	remote, unread := remoteSizes(reading, src.cl, t.onSource)
 	cancel()
 	ctx, cancel = context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	sizes, err := partitionSizes(ctx, src.adm, set)
-	k.disk(src, t, sizes, err, remote, unread)
+	k.reportDiskSpace(src, t, sizes, err, remote, unread)
 	if err != nil {
 		return
 	}
@@ -58,20 +59,21 @@ func (k *checker) traffic(ctx context.Context, src *side, topics kadm.TopicDetai
 		k.add(OK, src.where, "traffic", "it is unknown, because offsets can't be listed: %v", err)
 		return
 	}
-	k.load.rated++
-	k.load.mbs += mbs
+	k.load.mirrorsWithRate++
+	k.load.mbPerSecond += mbs
 	k.add(OK, src.where, "traffic", "about %s/s or %s a day, judging by the last minute or the last hour, whichever was busier",
 		cost.Size(mbs*1e6), cost.PerDay(mbs))
 }
 
-// disk reports the room that the copies need. untold and unread say why the local and the remote sizes are incomplete.
-func (k *checker) disk(src *side, t tiers, local map[partkey.Key]float64, untold error, remote map[partkey.Key]float64, unread error) {
+// reportDiskSpace reports how much disk space the copies need. local and remote hold the partitions' sizes on the source's disks and in its
+// remote storage. localErr and remoteErr are set if those sizes are incomplete.
+func (k *checker) reportDiskSpace(src *checkedCluster, t tieredTopics, local map[partkey.Key]float64, localErr error, remote map[partkey.Key]float64, remoteErr error) {
 	var disks, landing, tiered float64
 	for _, size := range local {
 		disks += size
 	}
 	for key, size := range remote {
-		if slices.Contains(t.local, key.Topic) {
+		if slices.Contains(t.storedLocally, key.Topic) {
 			landing += size
 		} else {
 			tiered += size
@@ -81,15 +83,15 @@ func (k *checker) disk(src *side, t tiers, local map[partkey.Key]float64, untold
 	text := "each replica on the destination needs about %s, as on the source"
 	args := []any{cost.Size(disks)}
 	switch {
-	case untold != nil && landing > 0:
+	case localErr != nil && landing > 0:
 		level = Warn
 		text = "each replica on the destination needs about %s more than one on the source, which keeps that in remote storage. " +
 			"That one's size is unknown: %v"
-		args = []any{cost.Size(landing), untold}
-	case untold != nil:
+		args = []any{cost.Size(landing), localErr}
+	case localErr != nil:
 		text = "each replica on the destination needs as much as one on the source. " +
 			"That size is unknown (asking needs Describe on the source cluster): %v"
-		args = []any{untold}
+		args = []any{localErr}
 	case landing > 0:
 		level = Warn
 		text = "each replica on the destination needs about %s, of which the source keeps about %s in remote storage"
@@ -99,15 +101,16 @@ func (k *checker) disk(src *side, t tiers, local map[partkey.Key]float64, untold
 		text = text + "; about %s more go to its remote storage, by way of the disks"
 		args = append(args, cost.Size(tiered))
 	}
-	if unread != nil {
+	if remoteErr != nil {
 		level = Warn
 		text = text + "; that leaves out some remote storage, whose size is unknown: %v"
-		args = append(args, unread)
+		args = append(args, remoteErr)
 	}
 	k.add(level, src.where, "disk", text, args...)
 }
 
-// partitionSizes returns the bytes of each partition's largest replica. A broker may fail if others have its partitions.
+// partitionSizes returns the size in bytes of each partition's largest replica. A broker's error is ignored if other brokers have returned
+// the sizes of all partitions.
 func partitionSizes(ctx context.Context, adm *kadm.Client, set kadm.TopicsSet) (map[partkey.Key]float64, error) {
 	dirs, failure := adm.DescribeAllLogDirs(ctx, set)
 	sizes := map[partkey.Key]float64{}
@@ -128,8 +131,8 @@ func partitionSizes(ctx context.Context, adm *kadm.Client, set kadm.TopicsSet) (
 	return sizes, err
 }
 
-// recentRate estimates MB/s from the share of each partition's offsets that have a recent timestamp. That reads no
-// record and waits for nothing.
+// recentRate estimates the topics' write rate in MB/s, from the fraction of each partition's offsets that have a recent timestamp. This
+// way, it needn't read records or wait for new ones.
 func recentRate(ctx context.Context, cl *kgo.Client, topics []string, sizes map[partkey.Key]float64) (mbs float64, err error) {
 	now := time.Now()
 	starts, ends, err := ask.Bounds(ctx, cl, logread.HighWatermark, topics...)
@@ -147,19 +150,19 @@ func recentRate(ctx context.Context, cl *kgo.Client, topics []string, sizes map[
 	return mbs, err
 }
 
-// cost reports what one instance needs for all mirrors together.
-func (k *checker) cost(f cost.Figures) {
+// reportCost reports the estimated CPU, memory and latency of one instance that runs all mirrors.
+func (k *checker) reportCost(f cost.Figures) {
 	l, mirrors := k.load, len(k.c.Mirrors)
-	if mirrors == 0 || l.counted < mirrors { // another finding says why
+	if mirrors == 0 || l.mirrorsCounted < mirrors { // another finding reports why the figures are missing
 		return
 	}
 	const where = "one instance"
-	traffic := cost.Size(l.mbs*1e6) + "/s"
-	if l.rated < mirrors {
-		l.mbs = 10
+	traffic := cost.Size(l.mbPerSecond*1e6) + "/s"
+	if l.mirrorsWithRate < mirrors {
+		l.mbPerSecond = 10
 		traffic = "an assumed 10 MB/s (the real traffic is unknown)"
 	}
-	e := f.Estimate(l.mbs, l.partitions)
+	e := f.Estimate(l.mbPerSecond, l.partitions)
 	k.add(OK, where, "CPU", "about %s to mirror %s and serve one reader (%s; benchmark on %s, see docs/reference/cost.md)",
 		e.CPU(), traffic, e.Basis, f.Machine)
 	k.add(OK, where, "memory", "about %s at the peak, for %s and default limits; slow clients can add up to %s (limits.proxy_memory)",

@@ -16,21 +16,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// runPair checks two clusters that follow each other. Each must be fit to hold the copy. The topics are compared in the direction
-// in which they are mirrored now, with the rights that the other direction needs too.
-func runPair(ctx context.Context, c *config.Config) []Finding {
+// runBothDirections checks two clusters that can each be mirrored into the other. It checks that each cluster can be the destination. It
+// compares the topics only in the current direction of mirroring, but also checks the rights that the opposite direction needs.
+func runBothDirections(ctx context.Context, c *config.Config) []Finding {
 	var into [2]*checker
-	var found [2]*side
+	var found [2]*checkedCluster
 	var views [2]*ledger.View
 	for i := range into {
 		k := checkerInto(c, i)
 		into[i] = k
-		found[i] = k.destination(ctx)
+		found[i] = k.checkDestination(ctx)
 		if found[i] == nil {
 			continue
 		}
 		defer found[i].cl.Close()
-		k.ownTopics(ctx, found[i])
+		k.checkOwnTopics(ctx, found[i])
 		views[i] = found[i].view
 	}
 	states := ledger.SwitchStates(c.Mirrors[0].Name, views)
@@ -40,8 +40,8 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 	src := found[inUse]
 	dst := found[inUse.Other()]
 	m := &k.c.Mirrors[0]
-	k.settings()
-	k.logins(ctx, c, found)
+	k.checkSettings()
+	k.checkLogins(ctx, c, found)
 	switch filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude); {
 	case err != nil:
 		k.add(Fail, m.Name, "topics", "%v", err)
@@ -54,20 +54,20 @@ func runPair(ctx context.Context, c *config.Config) []Finding {
 			problem.Run("status"))
 	default:
 		if dst != nil {
-			k.deselected(ctx, m, filter, dst)
+			k.checkDeselected(ctx, m, filter, dst)
 		}
 		if src != nil {
 			k.add(OK, m.Name, "direction", "the source has the clients, and the destination follows")
 			k.sourceLedger = src.view
-			k.compare(ctx, m, filter, src, dst)
+			k.compareClusters(ctx, m, filter, src, dst)
 		}
 	}
-	k.advertised(ctx, dst, map[string]*side{m.Name: src})
-	k.cost(cost.Measured())
+	k.checkAdvertised(ctx, dst, map[string]*checkedCluster{m.Name: src})
+	k.reportCost(cost.Measured())
 	return slices.Concat(into[inUse].findings, k.findings)
 }
 
-// checkerInto returns a checker for the direction into the cluster with an index.
+// checkerInto returns a checker whose destination is the cluster with index i in the configuration.
 func checkerInto(c *config.Config, i int) *checker {
 	if !c.HasClusterNames() {
 		return &checker{c: c, name: "destination"}
@@ -80,26 +80,27 @@ func checkerInto(c *config.Config, i int) *checker {
 	}
 	words := append(keys, "the source", "cluster "+from, "the destination", "cluster "+to,
 		"this side", "cluster "+to, "from here", "from cluster "+to)
-	return &checker{c: c.MirroringInto(i), name: to, first: i == 0, words: strings.NewReplacer(words...)}
+	return &checker{c: c.MirroringInto(i), name: to, intoFirstCluster: i == 0, nameReplacer: strings.NewReplacer(words...)}
 }
 
-// inNames puts the clusters' names in place of their roles. Of the arguments it changes only errors, because the others
-// are the users' own text.
-func (k *checker) inNames(format string, args []any) problem.Text {
-	if k.words == nil {
+// formatWithNames formats a finding's text, and replaces words such as "the source" with the clusters' names. It replaces them in format
+// and in the arguments that are errors. Other arguments stay unchanged, because they contain the users' own text.
+func (k *checker) formatWithNames(format string, args []any) problem.Text {
+	if k.nameReplacer == nil {
 		return problem.Say(format, args...)
 	}
 	args = slices.Clone(args)
 	for i, arg := range args {
 		if err, ok := arg.(error); ok {
-			args[i] = problem.Text{Words: k.words.Replace(err.Error()), Commands: problem.CommandsOf(err)}
+			args[i] = problem.Text{Words: k.nameReplacer.Replace(err.Error()), Commands: problem.CommandsOf(err)}
 		}
 	}
-	return problem.Say(k.words.Replace(format), args...)
+	return problem.Say(k.nameReplacer.Replace(format), args...)
 }
 
-// copyOf reports whether a partition of the source was mirrored from a cluster, even if it had no record by its failover.
-func (k *checker) copyOf(topic string, partition int32, cluster string) bool {
+// wasMirroredFrom reports whether a partition of the source was mirrored from the cluster with the given id. The result is true even if the
+// partition had no records when it failed over.
+func (k *checker) wasMirroredFrom(topic string, partition int32, cluster string) bool {
 	if k.sourceLedger == nil {
 		return false
 	}
@@ -107,18 +108,19 @@ func (k *checker) copyOf(topic string, partition int32, cluster string) bool {
 	return p != nil && p.Record != nil && p.Record.SourceCluster == cluster
 }
 
-// copied reports whether a topic of the source is itself a copy, which the mirror sees otherwise than the brokers show it.
-func (k *checker) copied(topic string) bool {
+// sourceIsCopy reports whether a topic of the source is itself a mirrored copy. The mirror sees such a topic differently from how the
+// source's brokers present it.
+func (k *checker) sourceIsCopy(topic string) bool {
 	return k.sourceLedger != nil && k.sourceLedger.Partition(topic, 0) != nil
 }
 
-// CanHoldCopies reports whether a cluster's Kafka is new enough to be mirrored into.
+// CanHoldCopies reports whether a cluster's Kafka version is new enough for the cluster to be a destination.
 func CanHoldCopies(ctx context.Context, cl kmsg.Requestor) (bool, error) {
 	v, err := trial.VersionsOf(ctx, cl)
 	if err != nil {
 		return false, fmt.Errorf("ask for its API versions: %w", err)
 	}
-	return !slices.ContainsFunc(destinationNeeds, func(n need) bool {
+	return !slices.ContainsFunc(destinationAPIs, func(n apiRequirement) bool {
 		top, ok := v.LookupMaxKeyVersion(n.key)
 		return !ok || top < n.version
 	}), nil

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// zeroLoss names what would break the promise of that key. dst may be nil.
-func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side, selected kadm.TopicDetails) {
+// checkZeroLoss reports the settings that could cause acknowledged records to be lost despite zero_loss. dst may be nil.
+func (k *checker) checkZeroLoss(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, selected kadm.TopicDetails) {
 	const what = "zero_loss"
 	covered := func(expressions ...string) []string {
 		s := zeroloss.Select(zeroloss.Settings{Topics: expressions, Include: []string{".*"}})
@@ -27,12 +27,12 @@ func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side
 		}
 	}
 	if m.ZeroLoss.Transactions {
-		k.zeroLossTransactions(ctx, m, src, dst)
+		k.checkZeroLossTransactions(ctx, m, src, dst)
 	}
 	names := covered(m.ZeroLoss.ProtectedTopics()...)
 	slices.Sort(names)
 	if len(m.ZeroLoss.ProtectedTopics()) > 0 {
-		k.keepsRecords(ctx, m, src, dst, names)
+		k.checkDurability(ctx, m, src, dst, names)
 	}
 	if len(names) == 0 {
 		return
@@ -42,12 +42,12 @@ func (k *checker) zeroLoss(ctx context.Context, m *config.Mirror, src, dst *side
 		k.add(Warn, m.Name, what,
 			"topics.begin_at leaves older records out, so a failover's report can't confirm zero loss for such a topic")
 	}
-	k.pastTheFronts(ctx, src, names)
+	k.checkDirectWriters(ctx, src, names)
 }
 
-// pastTheFronts says who could write to the brokers directly. Brokers don't tell where a producer connects from, so only
-// their rules can rule that out.
-func (k *checker) pastTheFronts(ctx context.Context, src *side, names []string) {
+// checkDirectWriters warns about users who could bypass the fronts and write to the brokers directly. Brokers don't report where a producer
+// connects from, so the ACLs are the only evidence that such writes are impossible.
+func (k *checker) checkDirectWriters(ctx context.Context, src *checkedCluster, names []string) {
 	const what, remedy = "zero_loss", "such records are not protected, so let a firewall or the rules' hosts admit only Lockstep's machines"
 	anybody := kadm.NewACLs().Topics().ResourcePatternType(kadm.ACLPatternAny).Allow().AllowHosts("*").Operations()
 	found, err := src.adm.DescribeACLs(ctx, anybody)

@@ -8,12 +8,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/replication"
 )
 
-// keepsRecords names the settings by which a cluster may lose what it has confirmed. Both count, because a switch swaps
-// their roles. dst may be nil.
-func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *side, names []string) {
+// checkDurability reports the replication settings with which a cluster may lose records that it has acknowledged. It checks both clusters,
+// because a switch exchanges their roles. dst may be nil.
+func (k *checker) checkDurability(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, names []string) {
 	const what = "zero_loss"
 	var originals map[string]replication.Settings
-	for _, s := range []*side{src, dst} {
+	for _, s := range []*checkedCluster{src, dst} {
 		if s == nil {
 			continue
 		}
@@ -29,8 +29,8 @@ func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *
 		var unclean, alone []string
 		for _, name := range names {
 			t, exists := topics[name]
-			if !exists && s == dst { // the guide's check comes before the first copy
-				t = copySettings(originals[name], defaults, m.ReplicationFactor, len(s.meta.Brokers))
+			if !exists && s == dst { // The guide has operators run the check before the copy exists, so predict the copy's settings.
+				t = expectedCopySettings(originals[name], defaults, m.ReplicationFactor, len(s.meta.Brokers))
 			}
 			if t.Unclean {
 				unclean = append(unclean, name)
@@ -59,8 +59,9 @@ func (k *checker) keepsRecords(ctx context.Context, m *config.Mirror, src, dst *
 	}
 }
 
-// copySettings returns what the mirror will give a new copy, as docs/reference/topics.md describes it.
-func copySettings(original, defaults replication.Settings, chosen, brokers int) replication.Settings {
+// expectedCopySettings returns the replication settings with which the mirror will create a topic's copy, as docs/reference/topics.md
+// describes.
+func expectedCopySettings(original, defaults replication.Settings, chosen, brokers int) replication.Settings {
 	c := defaults
 	c.Replicas = cmp.Or(chosen, min(max(original.Replicas, defaults.Replicas), brokers))
 	copied := original.MinInSync

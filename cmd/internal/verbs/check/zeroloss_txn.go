@@ -9,14 +9,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 )
 
-// zeroLossTransactions names what would keep transactions from ending, or from being exact. dst may be nil.
-func (k *checker) zeroLossTransactions(ctx context.Context, m *config.Mirror, src, dst *side) {
+// checkZeroLossTransactions reports brokers that are too old for zero_loss.transactions, because no transaction could end at such a broker.
+// dst may be nil.
+func (k *checker) checkZeroLossTransactions(ctx context.Context, m *config.Mirror, src, dst *checkedCluster) {
 	const what = "zero_loss"
 	fit := true
-	for _, s := range []*side{src, dst} {
+	for _, s := range []*checkedCluster{src, dst} {
 		for i := 0; s != nil && i < len(s.meta.Brokers); i++ {
 			id := s.meta.Brokers[i].NodeID
-			v, err := trial.VersionsOf(ctx, s.cl.Broker(int(id))) // another check names a broker that does not answer
+			v, err := trial.VersionsOf(ctx, s.cl.Broker(int(id))) // another check reports a broker that doesn't respond
 			if err == nil && !v.Supports(kmsg.DescribeTransactions, 0) {
 				fit = false
 				k.add(Fail, s.where, what, "no transaction could end at broker %d: zero_loss.transactions needs Kafka 3.0 or later", id)

@@ -17,11 +17,12 @@ import (
 
 const (
 	numberHeader = "demo-number"
-	aborted      = "aborted" // the value of the records that nobody may read
+	aborted      = "aborted" // the value of the aborted transaction's records, which no consumer may read
 )
 
-// number tells the producer's records from those of the past and of visitors.
-func number(r *kgo.Record) (n int, ours bool) {
+// recordNumber returns the number that the demo's producer has put into a record's header. ours is false for the records that the demo
+// wrote in advance, and for the records of other clients.
+func recordNumber(r *kgo.Record) (n int, ours bool) {
 	if len(r.Headers) != 1 || r.Headers[0].Key != numberHeader {
 		return 0, false
 	}
@@ -29,12 +30,12 @@ func number(r *kgo.Record) (n int, ours bool) {
 	return n, err == nil
 }
 
-// tally counts the records that have a receipt and are not in the log, and those that are in it more than once.
-func tally(receipts []receipt, log logs) (lost, doubled int, _ error) {
-	places := map[int][]receipt{}
+// tally counts the acknowledged records that are missing from the log, and the records that the log contains more than once.
+func tally(receipts []produceAck, log topicRecords) (lost, doubled int, _ error) {
+	places := map[int][]produceAck{}
 	for _, r := range slices.Concat(log[:]...) {
-		if n, ours := number(r); ours {
-			places[n] = append(places[n], receipt{n, r.Partition, r.Offset})
+		if n, ours := recordNumber(r); ours {
+			places[n] = append(places[n], produceAck{n, r.Partition, r.Offset})
 			if len(places[n]) == 2 {
 				doubled++
 			}
@@ -52,18 +53,18 @@ func tally(receipts []receipt, log logs) (lost, doubled int, _ error) {
 	return lost, doubled, nil
 }
 
-// count reads everything anew through the front. It compares that with the producer's receipts, and with what the
-// consumer has read on whichever cluster.
-func (d *demo) count(ctx context.Context) error {
+// verifyRecords reads the whole topic again through the front. It compares the records with the acknowledgements that the producer has
+// received, and with the records that the consumer has read from either cluster.
+func (d *demo) verifyRecords(ctx context.Context) error {
 	c := d.clients
 	c.mu.Lock()
-	receipts := slices.Clone(c.receipts)
-	refused := c.refused
+	receipts := slices.Clone(c.acks)
+	refused := c.produceErr
 	c.mu.Unlock()
 	if refused != nil {
 		return fmt.Errorf("the producer has given up a record: %w", refused)
 	}
-	log, err := readAll(ctx, at(address(d.o.Port+frontPort)))
+	log, err := readAll(ctx, seedOpts(address(d.o.Port+frontPort)))
 	if err != nil {
 		return err
 	}
@@ -72,32 +73,32 @@ func (d *demo) count(ctx context.Context) error {
 		return err
 	}
 	for p, want := range log {
-		if err := retry(ctx, func() error { return equal(want, upTo(c.seen(p), want)) }); err != nil {
+		if err := retry(ctx, func() error { return compareRecords(want, trimToEndOf(c.consumedRecords(p), want)) }); err != nil {
 			return fmt.Errorf("the consumer has read something else in partition %d: %w", p, err)
 		}
 	}
-	d.change(func(s *scene) {
+	d.updateState(func(s *displayState) {
 		s.Lost = lost
 		s.Doubled = doubled
 	})
 
 	// The demo fails if an acknowledged record is missing. A duplicate is allowed only once the demo has killed the primary
 	// cluster, because the producer then sends records again that may have been mirrored already.
-	if lost > 0 || (doubled > 0 && !d.now().PrimaryDead) {
+	if lost > 0 || (doubled > 0 && !d.snapshot().PrimaryDead) {
 		return fmt.Errorf("%d records were lost and %d doubled", lost, doubled)
 	}
 	return nil
 }
 
-// upTo leaves out the records that are newer than all of want.
-func upTo(records, want []*kgo.Record) []*kgo.Record {
+// trimToEndOf returns records without those whose offsets are above the last offset in want.
+func trimToEndOf(records, want []*kgo.Record) []*kgo.Record {
 	if len(want) == 0 {
 		return nil
 	}
 	return below(records, want[len(want)-1].Offset+1)
 }
 
-// retry returns the last error from before ctx ended, unless try succeeds.
+// retry calls try until it succeeds or ctx ends. If ctx ends, retry returns the last error that occurred before the end.
 func retry(ctx context.Context, try func() error) (last error) {
 	for {
 		err := try()
@@ -110,7 +111,7 @@ func retry(ctx context.Context, try func() error) (last error) {
 	}
 }
 
-func ends(ctx context.Context, cl *kgo.Client) (out [partitions]int64, _ error) {
+func highWatermarks(ctx context.Context, cl *kgo.Client) (out [partitions]int64, _ error) {
 	listed, _ := ask.Offsets(ctx, cl, logread.HighWatermark, topic)
 	for p := range out {
 		end := listed.Of(topic, int32(p))
@@ -122,15 +123,15 @@ func ends(ctx context.Context, cl *kgo.Client) (out [partitions]int64, _ error) 
 	return out, nil
 }
 
-// readAll reads the committed records up to the ends that the partitions have now.
-func readAll(ctx context.Context, way []kgo.Opt) (log logs, _ error) {
-	cl, err := dial(way, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
+// readAll reads the topic's committed records, up to the partitions' current high watermarks.
+func readAll(ctx context.Context, clusterOpts []kgo.Opt) (log topicRecords, _ error) {
+	cl, err := dial(clusterOpts, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
 	if err != nil {
 		return log, err
 	}
 	defer cl.Close()
 	var end, next [partitions]int64
-	if err := retry(ctx, func() (err error) { end, err = ends(ctx, cl); return err }); err != nil {
+	if err := retry(ctx, func() (err error) { end, err = highWatermarks(ctx, cl); return err }); err != nil {
 		return log, fmt.Errorf("ask for the ends: %w", err)
 	}
 	for p := range end {
@@ -153,8 +154,8 @@ func readAll(ctx context.Context, way []kgo.Opt) (log logs, _ error) {
 	return log, nil
 }
 
-// equal names the first difference.
-func equal(want, got []*kgo.Record) error {
+// compareRecords returns an error that describes the first difference between two lists of records, or nil if they are equal.
+func compareRecords(want, got []*kgo.Record) error {
 	for i := range min(len(want), len(got)) {
 		w, g := want[i], got[i]
 		switch {

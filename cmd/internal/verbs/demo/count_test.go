@@ -20,7 +20,7 @@ func TestEqualFindsDifferences(t *testing.T) {
 		return []*kgo.Record{r}
 	}
 	same := func(*kgo.Record) {}
-	require.NoError(t, equal(record(same), record(same)))
+	require.NoError(t, compareRecords(record(same), record(same)))
 	for name, change := range map[string]func(*kgo.Record){
 		"offset":          func(r *kgo.Record) { r.Offset++ },
 		"leader epoch":    func(r *kgo.Record) { r.LeaderEpoch++ },
@@ -29,25 +29,25 @@ func TestEqualFindsDifferences(t *testing.T) {
 		"headers differ":  func(r *kgo.Record) { r.Headers[0].Value = []byte("y") },
 		"key or value di": func(r *kgo.Record) { r.Key = nil },
 	} {
-		require.ErrorContains(t, equal(record(same), record(change)), name)
+		require.ErrorContains(t, compareRecords(record(same), record(change)), name)
 	}
-	require.ErrorContains(t, equal(record(same), nil), "0 records, the log has 1")
-	require.ErrorContains(t, equal(nil, record(same)), "1 records, the log has 0")
+	require.ErrorContains(t, compareRecords(record(same), nil), "0 records, the log has 1")
+	require.ErrorContains(t, compareRecords(nil, record(same)), "1 records, the log has 0")
 }
 
 func TestTally(t *testing.T) {
-	log := func(numbers ...string) (l logs) {
+	log := func(numbers ...string) (l topicRecords) {
 		for i, n := range numbers {
 			l[0] = append(l[0], &kgo.Record{Offset: int64(i), Headers: []kgo.RecordHeader{{Key: numberHeader, Value: []byte(n)}}})
 		}
 		return l
 	}
-	receipts := []receipt{{1, 0, 0}, {2, 0, 1}, {3, 0, 2}, {4, 0, 3}}
+	receipts := []produceAck{{1, 0, 0}, {2, 0, 1}, {3, 0, 2}, {4, 0, 3}}
 	lost, doubled, err := tally(receipts, log("1", "2", "2", "5"))
 	require.NoError(t, err)
 	require.Equal(t, []int{2, 1}, []int{lost, doubled})
 	_, _, err = tally(receipts, log("1", "3"))
 	require.ErrorContains(t, err, "record 3 was written at offset 2, and is at 1")
-	_, _, err = tally(nil, logs{{{Value: []byte(aborted)}}})
+	_, _, err = tally(nil, topicRecords{{{Value: []byte(aborted)}}})
 	require.ErrorContains(t, err, "aborted transaction")
 }

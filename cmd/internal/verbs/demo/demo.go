@@ -1,8 +1,9 @@
-// Package demo tells Lockstep's story with everything in one process: two Kafka clusters (kfake), an instance next
-// to each, a producer and a consumer. Nothing is staged but the order of events.
+// Package demo implements `lockstep demo`. It runs two Kafka clusters (kfake), an instance next to each cluster, a producer and a consumer
+// in one process, and moves the clients between the clusters. Only the order of the events is scripted.
 //
-// site.go starts clusters and instances, traffic.go runs the clients, and count.go measures what they have lost.
-// story.go has the acts, zeroloss.go prepares the last, and screen.go and page.go show them.
+// installation.go starts the clusters and instances, traffic.go runs the clients, and count.go counts lost and duplicated records.
+// stages.go has the demo's stages, and zeroloss.go prepares the last stage. screen.go and page.go show the progress in the terminal and in
+// a browser.
 package demo
 
 import (
@@ -21,56 +22,59 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// The screen needs a terminal of this size.
+// Width and Height are the columns and lines that the terminal needs for the full-screen display.
 const (
 	Width  = 80
 	Height = 24
 )
 
-// Options of Run.
+// Options configures a run of `lockstep demo`: its output, its duration, its ports, and the functions that start Lockstep.
 type Options struct {
 	Out io.Writer
-	// Screen draws one screen over and over. Otherwise each event gets a plain line.
+	// Screen makes the demo redraw a full-screen display continually. Otherwise the demo prints a plain line for each event.
 	Screen, Colour bool
-	// Duration is the time that the story is spread over, after which Run returns. If it is 0, the story takes a minute,
-	// and Lockstep then serves until ctx ends.
+	// Duration is the time over which the demo's stages are spread, after which Run returns. If it is 0, the stages take a minute, and
+	// Lockstep then keeps serving until ctx ends.
 	Duration time.Duration
-	// Port is that of the front. The one below it and the 13 above it must be free too.
+	// Port is the front's port. The port below it and the 13 ports above it must be free too.
 	Port int
-	// Serve runs a Lockstep until ctx ends, and closes ready when it can serve. It follows the file that c was read from.
+	// Serve runs a Lockstep instance until ctx ends, and closes ready when the instance can serve clients. c was read from file, and the
+	// instance reloads that file when it changes.
 	Serve func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error
-	// Look returns the options of a client that sees a cluster as clients would, whether or not it has them.
-	Look func(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error)
+	// ClientOptions returns the options for a Kafka client that reads one cluster through a proxy, and so gets the offsets that clients
+	// would see. This works whether or not the cluster is in use.
+	ClientOptions func(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error)
 }
 
+// demo is one run of `lockstep demo`. It holds the clusters and instances, the producer and the consumer, and the state that is displayed.
 type demo struct {
-	o       Options
-	site    *site
-	clients *clients
-	began   time.Time
+	o            Options
+	installation *installation
+	clients      *clients
+	began        time.Time
 
 	mu    sync.Mutex
-	scene scene
+	state displayState
 }
 
-// Run returns an error if a record has changed or moved, or was lost, or if one was doubled while the primary lived. When ctx
-// ends, it finishes the step that is under way and counts all the same.
+// Run runs the demo. It returns an error if a record was changed, moved to another offset or lost, or if a record was duplicated before the
+// primary cluster was killed. When ctx ends, Run finishes the current stage and still verifies the records.
 func Run(ctx context.Context, o Options) (err error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	d := &demo{o: o}
-	d.scene = d.firstScene()
+	d.state = d.initialState()
 	ln, err := net.Listen("tcp", address(o.Port+pagePort))
 	if err != nil {
 		return fmt.Errorf("%w: give another port with --port", err)
 	}
 	defer ln.Close()
-	d.site = &site{o: o}
-	defer func() { err = errors.Join(err, d.site.close(err != nil)) }()
-	if err := d.site.start(life); err != nil {
+	d.installation = &installation{o: o}
+	defer func() { err = errors.Join(err, d.installation.close(err != nil)) }()
+	if err := d.installation.start(life); err != nil {
 		return err
 	}
-	d.clients, err = newClients(d.scene.Front)
+	d.clients, err = newClients(d.state.Front)
 	if err != nil {
 		return err
 	}
@@ -81,13 +85,13 @@ func Run(ctx context.Context, o Options) (err error) {
 	var wg sync.WaitGroup
 	showing, hide := context.WithCancel(life)
 	wg.Go(func() { d.watchVerdict(showing) })
-	for c := range d.scene.Ends {
+	for c := range d.state.Ends {
 		wg.Go(func() { d.watchEnd(showing, c) })
 	}
 	wg.Go(func() { d.show(showing) })
-	err = d.tell(ctx)
+	err = d.runStages(ctx)
 	if err == nil && o.Duration == 0 && ctx.Err() == nil {
-		d.change(func(s *scene) { s.Stays = true })
+		d.updateState(func(s *displayState) { s.KeepsServing = true })
 		<-ctx.Done()
 	}
 	hide()
@@ -95,8 +99,8 @@ func Run(ctx context.Context, o Options) (err error) {
 	return err
 }
 
-// until waits until a share of the story's time is over. It reports whether the story goes on.
-func (d *demo) until(ctx context.Context, share float64) bool {
+// sleepUntil waits until the given fraction of the demo's duration has passed. It returns false if ctx has ended.
+func (d *demo) sleepUntil(ctx context.Context, share float64) bool {
 	whole := cmp.Or(d.o.Duration, time.Minute)
 	backoff.Sleep(ctx, time.Until(d.began.Add(time.Duration(share*float64(whole)))))
 	return ctx.Err() == nil

@@ -22,7 +22,7 @@ func options(t *testing.T, out io.Writer) Options {
 	require.NoError(t, err)
 	t.Cleanup(ports.Release)
 	return Options{
-		Out: out, Port: ports.First + 1, Look: app.EmbedProxy,
+		Out: out, Port: ports.First + 1, ClientOptions: app.EmbedProxy,
 		Serve: func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error {
 			return app.Run(ctx, c, app.Options{LogTo: log, Ready: ready, Reload: &app.Reload{Path: file}})
 		},
@@ -34,7 +34,7 @@ func TestTheWholeStory(t *testing.T) {
 	o := options(t, &out)
 	o.Duration, o.Screen = time.Second, true
 	require.NoError(t, Run(t.Context(), o))
-	screens := strings.Split(strings.NewReplacer("\x1b[K", "", "\x1b[J", "").Replace(out.String()), Home)[1:]
+	screens := strings.Split(strings.NewReplacer("\x1b[K", "", "\x1b[J", "").Replace(out.String()), CursorHome)[1:]
 	for _, screen := range screens {
 		require.NotContains(t, screen, "\x1b")
 		require.Less(t, strings.Count(screen, "\n"), Height, screen)

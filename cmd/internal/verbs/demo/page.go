@@ -19,27 +19,28 @@ import (
 //go:embed assets
 var assets embed.FS
 
-// servePage shows Lockstep's own status page with the story above it, so that the page needs to know nothing of a demo.
+// servePage serves Lockstep's own status page through a reverse proxy that adds the demo's progress at the top. So the status page itself
+// needs no code for the demo.
 func (d *demo) servePage(ln net.Listener) (stop func()) {
 	transport := &http.Transport{DisableCompression: true}
 	lockstep := &httputil.ReverseProxy{
-		Transport: transport, ErrorLog: log.New(io.Discard, "", 0), ModifyResponse: addStory,
+		Transport: transport, ErrorLog: log.New(io.Discard, "", 0), ModifyResponse: injectDemoAssets,
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.SetURL(&url.URL{Scheme: "http", Host: address(d.o.Port + adminPort)})
-			r.Out.Host = r.In.Host // Lockstep refuses commands from other sites by it
+			r.Out.Host = r.In.Host // Lockstep uses the Host header to refuse commands from other websites.
 		},
 	}
-	answer := func(w http.ResponseWriter, code int, v any) {
+	respond := func(w http.ResponseWriter, code int, v any) {
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(code)
-		_ = json.NewEncoder(w).Encode(v) // only the visitor can fail
+		_ = json.NewEncoder(w).Encode(v) // fails only if the browser's connection fails
 	}
 	mux := http.NewServeMux()
 	mux.Handle("GET /demo/assets/", http.StripPrefix("/demo", http.FileServerFS(assets)))
-	mux.HandleFunc("GET /demo/scene", func(w http.ResponseWriter, _ *http.Request) { answer(w, http.StatusOK, d.now()) })
+	mux.HandleFunc("GET /demo/scene", func(w http.ResponseWriter, _ *http.Request) { respond(w, http.StatusOK, d.snapshot()) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPost && d.now().End == "" {
-			answer(w, http.StatusConflict, control.Error{
+		if r.Method == http.MethodPost && d.snapshot().FinalResult == "" {
+			respond(w, http.StatusConflict, control.Error{
 				Kind:   control.Refused,
 				Cause:  "the demo is giving the commands now",
 				Remedy: "wait until its story has ended",
@@ -61,7 +62,7 @@ func (d *demo) servePage(ln net.Listener) (stop func()) {
 	}
 }
 
-func addStory(r *http.Response) error {
+func injectDemoAssets(r *http.Response) error {
 	if r.Request.URL.Path != "/" || r.Request.Method != http.MethodGet || r.StatusCode != http.StatusOK {
 		return nil
 	}

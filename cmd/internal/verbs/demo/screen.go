@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// Home begins each screen.
-const Home = "\x1b[H"
+// CursorHome is the ANSI sequence that moves the cursor to the top left corner. It begins each redraw of the screen.
+const CursorHome = "\x1b[H"
 
 // These are the screen's styles, as the parameters of ANSI's "select graphic rendition".
 const (
@@ -32,7 +32,7 @@ func styled(style, s string) string { return "\x1b[" + style + "m" + s + "\x1b[0
 
 func width(s string) int { return len([]rune(styleRE.ReplaceAllString(s, ""))) }
 
-// spread puts left and right at the two ends of n columns.
+// spread returns a line of n columns, with left at its start and right at its end.
 func spread(n int, left, right string) string {
 	return left + strings.Repeat(" ", max(n-width(left)-width(right), 0)) + right
 }
@@ -41,29 +41,29 @@ func centred(n int, s string) string {
 	return spread(n, strings.Repeat(" ", max(n-width(s), 0)/2)+s, "")
 }
 
-// clauses returns as many of a verdict's clauses as fit into n columns.
-func clauses(s string, n int) string {
+// fitClauses shortens a verdict's text to n columns, by dropping clauses from the end.
+func fitClauses(s string, n int) string {
 	for width(s) > n && strings.Contains(s, "; ") {
 		s = s[:strings.LastIndex(s, "; ")]
 	}
 	return text.Snip(s, n, "…")
 }
 
-// show prints until ctx ends, and then once more.
+// show keeps printing the demo's state until ctx ends, and then prints the final state.
 func (d *demo) show(ctx context.Context) {
 	var shown []string
 	draw := func(context.Context) {
-		s := d.now()
+		s := d.snapshot()
 		if !d.o.Screen {
-			lines := s.plain()
+			lines := s.plainLines()
 			for _, line := range lines[len(shown):] {
 				fmt.Fprintln(d.o.Out, line)
 			}
 			shown = lines
 			return
 		}
-		lines := s.screen()
-		frame := Home + strings.Join(lines, "\x1b[K\n") + "\x1b[K\n\x1b[J"
+		lines := s.screenLines()
+		frame := CursorHome + strings.Join(lines, "\x1b[K\n") + "\x1b[K\n\x1b[J"
 		if shown == nil {
 			frame = "\x1b[2J" + frame
 		}
@@ -75,17 +75,18 @@ func (d *demo) show(ctx context.Context) {
 		}
 		shown = lines
 	}
-	often(ctx, draw)
+	poll(ctx, draw)
 	draw(ctx)
 }
 
-// plain returns the story so far. Later scenes only add lines.
-func (s *scene) plain() []string {
+// plainLines returns the demo's events so far, as plain text. The result for a later state begins with the same lines, so the caller can
+// print just the new lines.
+func (s *displayState) plainLines() []string {
 	out := []string{
 		"Two Kafka clusters, a Lockstep instance next to each, a producer and a consumer run in this process.",
 		fmt.Sprintf("Any Kafka client can connect to %s. The status page is at %s", s.Front, s.Page),
 	}
-	for i, a := range s.Acts {
+	for i, a := range s.Stages {
 		if a.Begun {
 			out = append(out, fmt.Sprintf("%d. %s (%s)", i+1, a.Title, a.Command))
 		}
@@ -93,23 +94,24 @@ func (s *scene) plain() []string {
 			out = append(out, "   "+a.Result)
 		}
 	}
-	if s.End != "" {
-		out = append(out, styleRE.ReplaceAllString(s.figures(), ""), s.End)
+	if s.FinalResult != "" {
+		out = append(out, styleRE.ReplaceAllString(s.figures(), ""), s.FinalResult)
 	}
 	return out
 }
 
-func (s *scene) figures() string {
-	figure := func(name string, n int, style string) string { return name + " " + styled(style, digits(n)) }
+func (s *displayState) figures() string {
+	figure := func(name string, n int, style string) string { return name + " " + styled(style, formatNumber(n)) }
 	harm := func(n int) string { return map[bool]string{true: green, false: yellow}[n == 0] }
 	return strings.Join([]string{
-		figure("Written", s.Written, bold), figure("read", s.Read, bold), figure("read twice", s.Again, bold),
+		figure("Written", s.Written, bold), figure("read", s.Read, bold), figure("read twice", s.ReadTwice, bold),
 		figure("lost", s.Lost, harm(s.Lost)), figure("doubled", s.Doubled, harm(s.Doubled)),
 	}, ", ") + "."
 }
 
-// screen returns one line less than the terminal has, because the cursor needs one.
-func (s *scene) screen() []string {
+// screenLines returns the lines of the full-screen display. It returns one line less than the terminal has, because the cursor needs a
+// line.
+func (s *displayState) screenLines() []string {
 	const columns = Width - 1 // some terminals wrap a full line
 	out := slices.Concat([]string{
 		spread(columns, styled(bold, "Lockstep")+" moves running Kafka clients, and keeps their offsets.",
@@ -120,8 +122,8 @@ func (s *scene) screen() []string {
 	if s.Verdict.State == verdict.Ready {
 		tone = green
 	}
-	out = append(out, styled(tone, clauses(s.Verdict.Text, columns)), "")
-	for _, a := range s.Acts {
+	out = append(out, styled(tone, fitClauses(s.Verdict.Text, columns)), "")
+	for _, a := range s.Stages {
 		switch {
 		case a.Result != "":
 			out = append(out, spread(columns, styled(green, "✓ ")+a.Title, styled(cyan, a.Command)),
@@ -133,21 +135,21 @@ func (s *scene) screen() []string {
 		}
 	}
 	foot := "The status page is at " + s.Page
-	if s.Stays {
+	if s.KeepsServing {
 		foot += ", until you press Ctrl-C."
 	}
-	return append(out, "", s.figures(), s.End, styled(faint, foot))
+	return append(out, "", s.figures(), s.FinalResult, styled(faint, foot))
 }
 
 // diagram draws the clients above the two clusters, in five lines.
-func (s *scene) diagram() []string {
+func (s *displayState) diagram() []string {
 	const box, gap = 28, 23
 	line := func(n int) string { return strings.Repeat("─", n) }
 	arm := box/2 + gap/2
-	way := strings.Repeat(" ", box/2) + "┌" + line(arm-1) + "┘"
+	connector := strings.Repeat(" ", box/2) + "┌" + line(arm-1) + "┘"
 	link := styled(green, line(5)+" mirror "+line(5)+"▶")
 	if s.InUse == standby {
-		way = strings.Repeat(" ", box+gap/2) + "└" + line(arm) + "┐"
+		connector = strings.Repeat(" ", box+gap/2) + "└" + line(arm) + "┐"
 		link = styled(green, "◀"+line(5)+" mirror "+line(5))
 	}
 	switch {
@@ -160,7 +162,7 @@ func (s *scene) diagram() []string {
 	for c := range s.Ends {
 		name := clusterName(c)
 		style := faint
-		content := spread(box-4, topic+"-0 ends at", digits(s.Ends[c]))
+		content := spread(box-4, topic+"-0 ends at", formatNumber(s.Ends[c]))
 		if s.InUse == c {
 			style = green
 		}
@@ -181,5 +183,5 @@ func (s *scene) diagram() []string {
 	if s.PrimaryDead && s.InUse == primary {
 		tone = red
 	}
-	return append([]string{centred(2*box+gap, "a producer and a consumer at "+s.Front), styled(tone, way)}, rows...)
+	return append([]string{centred(2*box+gap, "a producer and a consumer at "+s.Front), styled(tone, connector)}, rows...)
 }

@@ -30,7 +30,7 @@ const (
 	brokers    = 3
 )
 
-// These are the clusters, in the order of the configuration.
+// These are the clusters' indexes, in the order of the configuration.
 const (
 	primary = iota
 	standby
@@ -38,8 +38,8 @@ const (
 
 func clusterName(c int) string { return [...]string{primary: "primary", standby: "standby"}[c] }
 
-// These are the ports, counted from the front's. A listener's brokers have three in a row. The demo has no load
-// balancer, so clients and the page use the standby's instance, which outlives the story.
+// These are the demo's ports, relative to the front's port. Each listener has three consecutive ports for the brokers. The demo has no load
+// balancer, so the clients and the web page use the standby's instance, which keeps running when the primary is killed.
 const (
 	pagePort                                      = -1
 	frontPort, frontBrokers, adminPort            = 0, 8, 7
@@ -48,26 +48,30 @@ const (
 
 func address(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
-// site holds the two clusters with an instance next to each.
-type site struct {
+// installation is the Lockstep installation that the demo runs inside its own process: two fake Kafka clusters, with a Lockstep instance
+// next to each.
+type installation struct {
 	o         Options
-	dir       string // has the instances' files
+	dir       string // the folder with the instances' configuration files
 	clusters  [2]*kfake.Cluster
-	instances [2]*process
-	looks     [2][]kgo.Opt // for clients that see one cluster, with the offsets of the front
-	endLooks  []func()
-	api       *admin.Client // of the standby's instance
-	log       lastLines
+	instances [2]*instance
+	// clientOpts holds, for each cluster, the options of a client that reads only that cluster and gets the same offsets as at the front.
+	clientOpts   [2][]kgo.Opt
+	closeProxies []func()
+	api          *admin.Client // a client of the admin API of the standby's instance
+	log          lastLines
 }
 
-type process struct {
-	end   context.CancelFunc
-	ready chan struct{}
-	ended chan struct{}
-	err   error
+// instance is a Lockstep instance that the demo runs in a goroutine. It lets the demo wait until the instance is ready, and shut the
+// instance down.
+type instance struct {
+	cancel context.CancelFunc
+	ready  chan struct{}
+	ended  chan struct{}
+	err    error
 }
 
-func (s *site) start(ctx context.Context) (err error) {
+func (s *installation) start(ctx context.Context) (err error) {
 	s.dir, err = os.MkdirTemp("", "lockstep-demo-")
 	if err != nil {
 		return err
@@ -80,7 +84,7 @@ func (s *site) start(ctx context.Context) (err error) {
 		}
 		withoutAuthorizer(s.clusters[c])
 	}
-	if err := s.writePast(ctx); err != nil {
+	if err := s.seedPrimary(ctx); err != nil {
 		return fmt.Errorf("write the primary's past: %w", err)
 	}
 	s.api, err = admin.NewClient(network.OS{}, address(s.o.Port+adminPort), "")
@@ -93,17 +97,18 @@ func (s *site) start(ctx context.Context) (err error) {
 		}
 	}
 	for c, cluster := range s.clusters {
-		opts, end, err := s.o.Look(ctx, config.Destination{Bootstrap: cluster.ListenAddrs()}, stepLimit)
+		opts, end, err := s.o.ClientOptions(ctx, config.Destination{Bootstrap: cluster.ListenAddrs()}, stepTimeout)
 		if err != nil {
 			return fmt.Errorf("look at the %s: %w", clusterName(c), err)
 		}
-		s.looks[c] = opts
-		s.endLooks = append(s.endLooks, end)
+		s.clientOpts[c] = opts
+		s.closeProxies = append(s.closeProxies, end)
 	}
 	return nil
 }
 
-// withoutAuthorizer lets a cluster say that it checks no rights. kfake would list its ACLs, and no ACL proves the clients' rights.
+// withoutAuthorizer makes a fake cluster respond to DescribeACLs like a cluster without an authorizer. Otherwise kfake would return its
+// list of ACLs, in which Lockstep would find no ACL that grants the clients their rights.
 func withoutAuthorizer(c *kfake.Cluster) {
 	c.ControlKey(kmsg.DescribeACLs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
@@ -111,8 +116,9 @@ func withoutAuthorizer(c *kfake.Cluster) {
 	})
 }
 
-// file is the installation's configuration. The ports differ between the instances only because they share a machine.
-const file = `
+// configTemplate is the format string for an instance's configuration file. The ports differ between the instances only because they share
+// a machine.
+const configTemplate = `
 listeners: [{address: %[1]q, advertised_host: 127.0.0.1, broker_ports: %[2]d-%[3]d}]
 clusters:
   - {name: primary, bootstrap: [%[4]q]}
@@ -124,10 +130,10 @@ limits: {drain_timeout: 200ms}
 log: {level: warn}
 `
 
-func (s *site) path(c int) string { return filepath.Join(s.dir, clusterName(c)+".yaml") }
+func (s *installation) configPath(c int) string { return filepath.Join(s.dir, clusterName(c)+".yaml") }
 
-// text returns an instance's file, with further keys of the mirror.
-func (s *site) text(c int, keys string) []byte {
+// configText returns the configuration file of the instance next to cluster c. keys is YAML that is appended to the mirror's settings.
+func (s *installation) configText(c int, keys string) []byte {
 	front := frontPort
 	first := frontBrokers
 	api := adminPort
@@ -136,24 +142,24 @@ func (s *site) text(c int, keys string) []byte {
 		first = primaryBrokers
 		api = primaryAdminPort
 	}
-	return fmt.Appendf(nil, file, address(s.o.Port+front), s.o.Port+first, s.o.Port+first+brokers-1,
+	return fmt.Appendf(nil, configTemplate, address(s.o.Port+front), s.o.Port+first, s.o.Port+first+brokers-1,
 		s.clusters[primary].ListenAddrs()[0], s.clusters[standby].ListenAddrs()[0], mirrorName, address(s.o.Port+api), clusterName(c), keys)
 }
 
-func (s *site) startInstance(ctx context.Context, c int) error {
-	if err := os.WriteFile(s.path(c), s.text(c, ""), 0o600); err != nil {
+func (s *installation) startInstance(ctx context.Context, c int) error {
+	if err := os.WriteFile(s.configPath(c), s.configText(c, ""), 0o600); err != nil {
 		return err
 	}
-	conf, err := config.Parse(s.text(c, ""))
+	conf, err := config.Parse(s.configText(c, ""))
 	if err != nil {
 		return fmt.Errorf("%w: give another port with --port", err)
 	}
 	life, end := context.WithCancel(ctx)
-	p := &process{end: end, ready: make(chan struct{}), ended: make(chan struct{})}
+	p := &instance{cancel: end, ready: make(chan struct{}), ended: make(chan struct{})}
 	s.instances[c] = p
 	go func() {
 		defer close(p.ended)
-		p.err = s.o.Serve(life, conf, s.path(c), &s.log, p.ready)
+		p.err = s.o.Serve(life, conf, s.configPath(c), &s.log, p.ready)
 	}()
 	select {
 	case <-p.ready:
@@ -163,9 +169,9 @@ func (s *site) startInstance(ctx context.Context, c int) error {
 	}
 }
 
-// writePast gives the primary what makes offsets hard to keep: a log that doesn't start at 0, transactions of which one
-// is aborted, and a change of leaders.
-func (s *site) writePast(ctx context.Context) error {
+// seedPrimary creates the topic on the primary, with a history that makes offsets hard to preserve: a log that doesn't start at 0,
+// committed and aborted transactions, and a change of leaders.
+func (s *installation) seedPrimary(ctx context.Context) error {
 	first := s.clusters[primary]
 	cl, err := kgo.NewClient(kgo.SeedBrokers(first.ListenAddrs()...), kgo.TransactionalID("past"),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0))
@@ -195,20 +201,20 @@ func (s *site) writePast(ctx context.Context) error {
 	return err
 }
 
-// losePrimary ends the primary's brokers without a warning, and with them the instance at their site.
-func (s *site) losePrimary() {
+// killPrimary closes the primary's brokers abruptly, and ends the instance at their site.
+func (s *installation) killPrimary() {
 	s.clusters[primary].Close()
-	s.instances[primary].end()
+	s.instances[primary].cancel()
 }
 
-// close adds the end of the instances' log to its error if the demo has failed.
-func (s *site) close(failed bool) (err error) {
-	for _, end := range s.endLooks {
+// close shuts down the instances and the clusters. If the demo has failed, close returns the last lines of the instances' log as an error.
+func (s *installation) close(failed bool) (err error) {
+	for _, end := range s.closeProxies {
 		end()
 	}
 	for _, p := range s.instances {
 		if p != nil {
-			p.end()
+			p.cancel()
 			<-p.ended
 			err = errors.Join(err, p.err)
 		}
@@ -225,7 +231,8 @@ func (s *site) close(failed bool) (err error) {
 	return err
 }
 
-// lastLines keeps the log off the screen, where the primary's death would fill it with warnings.
+// lastLines is an io.Writer that keeps only the last lines of the instances' log, for the demo to print if it fails. The log is not written
+// to the screen, because killing the primary cluster would fill the screen with warnings.
 type lastLines struct {
 	mu    sync.Mutex
 	lines []string

@@ -14,57 +14,59 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// stepLimit ends a step that is stuck, however busy the machine is.
-const stepLimit = 2 * time.Minute
+// stepTimeout ends a step of the demo that is stuck. It is long enough for a very busy machine.
+const stepTimeout = 2 * time.Minute
 
-// act is a part of the story. Its play returns a sentence with what it has measured.
-type act struct {
+// stage is one of the scripted parts of the demo, such as pausing the mirror or switching the clients. It has a title, the command that is
+// displayed, and a function that carries the stage out and returns a sentence about the result.
+type stage struct {
 	title, command string
-	ends           float64 // as a share of the story's time
-	play           func(ctx, pace context.Context) (string, error)
+	endsAt         float64 // when the stage ends, as a fraction of the demo's duration
+	run            func(ctx, pace context.Context) (string, error)
 }
 
-func (d *demo) acts() []act {
-	return []act{
+func (d *demo) stages() []stage {
+	return []stage{
 		{"Clients work on the primary. The mirror is paused.", "pause --all", 0.13, d.fallBehind},
 		{"The standby catches up.", "resume --all", 0.27, d.catchUp},
 		{"The running clients move to the standby.", "switch --to standby", 0.45, func(ctx, _ context.Context) (string, error) {
-			return d.move(ctx, standby, false)
+			return d.switchTo(ctx, standby, false)
 		}},
 		{"They move back, with all that they wrote there.", "switch --to primary", 0.62, func(ctx, _ context.Context) (string, error) {
-			return d.move(ctx, primary, false)
+			return d.switchTo(ctx, primary, false)
 		}},
 		{"With zero_loss and lag, the primary dies.", "switch --to standby --lost", 0.95, d.failOver},
 	}
 }
 
-// tell plays the acts until pace ends. Their steps don't end with it, because only whole steps can be counted.
-func (d *demo) tell(pace context.Context) error {
+// runStages runs the stages in order, and then verifies the records. When pace ends, runStages skips the remaining stages. It doesn't
+// interrupt the current stage, because the records can be counted only after a complete stage.
+func (d *demo) runStages(pace context.Context) error {
 	step := func(do func(context.Context) error) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(pace), stepLimit)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(pace), stepTimeout)
 		defer cancel()
 		return do(ctx)
 	}
-	for i, a := range d.acts() {
-		d.change(func(s *scene) { s.Acts[i].Begun = true })
+	for i, a := range d.stages() {
+		d.updateState(func(s *displayState) { s.Stages[i].Begun = true })
 		if err := step(func(ctx context.Context) error {
-			result, err := a.play(ctx, pace)
-			d.change(func(s *scene) { s.Acts[i].Result = result })
+			result, err := a.run(ctx, pace)
+			d.updateState(func(s *displayState) { s.Stages[i].Result = result })
 			return err
 		}); err != nil {
 			return fmt.Errorf("act %d of the demo: %w", i+1, err)
 		}
-		if !d.until(pace, a.ends) {
+		if !d.sleepUntil(pace, a.endsAt) {
 			break
 		}
 	}
 	return step(func(ctx context.Context) error {
-		if err := errors.Join(d.clients.finish(ctx), d.count(ctx)); err != nil {
+		if err := errors.Join(d.clients.finish(ctx), d.verifyRecords(ctx)); err != nil {
 			return fmt.Errorf("the demo's last count: %w", err)
 		}
-		d.change(func(s *scene) {
+		d.updateState(func(s *displayState) {
 			s.Seconds = int(time.Since(d.began).Seconds())
-			s.End = "Equal: offset, leader epoch, timestamp, key, value and headers of every record."
+			s.FinalResult = "Equal: offset, leader epoch, timestamp, key, value and headers of every record."
 		})
 		return nil
 	})
@@ -73,7 +75,7 @@ func (d *demo) tell(pace context.Context) error {
 func (d *demo) command(ctx context.Context, verb control.Verb) error {
 	return retry(ctx, func() error {
 		var r control.Result
-		err := d.site.api.Post(ctx, "/v1/commands", control.Request{
+		err := d.installation.api.Post(ctx, "/v1/commands", control.Request{
 			Verb:       verb,
 			Selection:  control.Selection{All: true},
 			WaitMillis: 1000,
@@ -90,11 +92,11 @@ func (d *demo) fallBehind(ctx, pace context.Context) (string, error) {
 	if err := d.command(ctx, control.Pause); err != nil {
 		return "", err
 	}
-	d.change(func(s *scene) { s.Paused = true })
-	d.until(pace, 0.11)
-	var s scene
+	d.updateState(func(s *displayState) { s.Paused = true })
+	d.sleepUntil(pace, 0.11)
+	var s displayState
 	if err := retry(ctx, func() error {
-		s = d.now()
+		s = d.snapshot()
 		if s.Written == 0 || s.Ends[standby] < 0 || s.Ends[primary] <= s.Ends[standby] {
 			return errors.New("the primary does not get ahead")
 		}
@@ -102,12 +104,12 @@ func (d *demo) fallBehind(ctx, pace context.Context) (string, error) {
 	}); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("The copy of %s-0 has fallen %s offsets behind.", topic, digits(s.Ends[primary]-s.Ends[standby])), nil
+	return fmt.Sprintf("The copy of %s-0 has fallen %s offsets behind.", topic, formatNumber(s.Ends[primary]-s.Ends[standby])), nil
 }
 
-// catchUp also compares the copy with the primary's bare brokers.
+// catchUp resumes the mirror, and waits until the copy equals the records that were read directly from the primary's brokers.
 func (d *demo) catchUp(ctx, _ context.Context) (string, error) {
-	want, err := readAll(ctx, at(d.site.clusters[primary].ListenAddrs()[0]))
+	want, err := readAll(ctx, seedOpts(d.installation.clusters[primary].ListenAddrs()[0]))
 	if err != nil {
 		return "", err
 	}
@@ -115,47 +117,48 @@ func (d *demo) catchUp(ctx, _ context.Context) (string, error) {
 	if err := d.command(ctx, control.Resume); err != nil {
 		return "", err
 	}
-	d.change(func(s *scene) { s.Paused = false })
+	d.updateState(func(s *displayState) { s.Paused = false })
 	if err := retry(ctx, func() error {
-		got, err := readAll(ctx, d.site.looks[standby])
+		got, err := readAll(ctx, d.installation.clientOpts[standby])
 		for p := range want {
-			err = errors.Join(err, equal(want[p], upTo(got[p], want[p])))
+			err = errors.Join(err, compareRecords(want[p], trimToEndOf(got[p], want[p])))
 		}
 		return err
 	}); err != nil {
 		return "", fmt.Errorf("the copy differs from the primary: %w", err)
 	}
 	return fmt.Sprintf("After %.1f s, all %s records are there, at the primary's offsets.",
-		time.Since(began).Seconds(), digits(len(slices.Concat(want[:]...)))), d.count(ctx)
+		time.Since(began).Seconds(), formatNumber(len(slices.Concat(want[:]...)))), d.verifyRecords(ctx)
 }
 
 func (d *demo) failOver(ctx, pace context.Context) (string, error) {
-	if err := d.site.protect(ctx); err != nil {
+	if err := d.installation.enableZeroLoss(ctx); err != nil {
 		return "", err
 	}
-	// Nobody would call a mirror ready that has yet to start again after the way back.
-	if err := d.ready(ctx, switchover.Request{To: clusterName(standby), MaxPauseMillis: maxPause.Milliseconds()}); err != nil {
+	// After the switch back to the primary, the mirror may not have started again yet. Wait until the standby is ready before the primary
+	// is killed.
+	if err := d.awaitSwitchReady(ctx, switchover.Request{To: clusterName(standby), MaxPauseMillis: maxPause.Milliseconds()}); err != nil {
 		return "", err
 	}
-	d.site.lagBehind(ctx)
-	d.site.losePrimary()
-	d.change(func(s *scene) {
+	d.installation.delayPrimaryFetches(ctx)
+	d.installation.killPrimary()
+	d.updateState(func(s *displayState) {
 		s.PrimaryDead = true
 		s.Lost = -1
 		s.Doubled = -1
 	})
-	d.until(pace, 0.80)
-	return d.move(ctx, standby, true)
+	d.sleepUntil(pace, 0.80)
+	return d.switchTo(ctx, standby, true)
 }
 
-// maxPause leaves a switch time on a busy machine.
+// maxPause is how long a switch may make the clients wait. It is long enough for a busy machine.
 const maxPause = 30 * time.Second
 
-func (d *demo) ready(ctx context.Context, r switchover.Request) error {
+func (d *demo) awaitSwitchReady(ctx context.Context, r switchover.Request) error {
 	return retry(ctx, func() error {
 		var c switchover.Check
 		query := url.Values{"to": {r.To}, "source_lost": {fmt.Sprint(r.SourceLost)}, "max_pause_ms": {fmt.Sprint(r.MaxPauseMillis)}}
-		err := d.site.api.Get(ctx, switchover.PathCheck, query, &c)
+		err := d.installation.api.Get(ctx, switchover.PathCheck, query, &c)
 		if err == nil && !c.Ready {
 			return errors.New(c.Verdict)
 		}
@@ -163,21 +166,22 @@ func (d *demo) ready(ctx context.Context, r switchover.Request) error {
 	})
 }
 
-// move switches, and tells at which offset the consumer has crossed from one cluster to the other.
-func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
+// switchTo switches the clients to a cluster. It returns a sentence with the offsets at which the consumer moved from one cluster to the
+// other.
+func (d *demo) switchTo(ctx context.Context, to int, lost bool) (string, error) {
 	r := switchover.Request{To: clusterName(to), SourceLost: lost, By: "the demo", MaxPauseMillis: maxPause.Milliseconds()}
-	if err := d.ready(ctx, r); err != nil {
+	if err := d.awaitSwitchReady(ctx, r); err != nil {
 		return "", err
 	}
-	before := d.clients.seen(0)
-	again := d.now().Again
-	d.clients.longestWait()
+	before := d.clients.consumedRecords(0)
+	again := d.snapshot().ReadTwice
+	d.clients.takeMaxAckWait()
 	var report switchover.Report
 	if err := retry(ctx, func() (err error) {
 		if report.Outcome == switchover.Running {
-			err = d.site.api.Get(ctx, switchover.PathSwitch, url.Values{"to": {r.To}}, &report)
+			err = d.installation.api.Get(ctx, switchover.PathSwitch, url.Values{"to": {r.To}}, &report)
 		} else {
-			err = d.site.api.Post(ctx, switchover.PathSwitch, r, &report)
+			err = d.installation.api.Post(ctx, switchover.PathSwitch, r, &report)
 		}
 		if err == nil && report.Outcome != switchover.Switched {
 			return fmt.Errorf("the switch is %s: %s%s", report.Outcome, report.Why, report.CurrentStep)
@@ -186,12 +190,12 @@ func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
 	}); err != nil {
 		return "", err
 	}
-	d.change(func(s *scene) { s.InUse = to })
+	d.updateState(func(s *displayState) { s.InUse = to })
 
-	// Each move raises the leader epoch, by which the consumer can tell where a record was written.
+	// Each switch raises the leader epoch, so the first record with a higher epoch is the first that was written on the new cluster.
 	var last, next *kgo.Record
 	if err := retry(ctx, func() error {
-		seen := d.clients.seen(0)
+		seen := d.clients.consumedRecords(0)
 		i := slices.IndexFunc(seen, func(r *kgo.Record) bool { return r.LeaderEpoch > before[len(before)-1].LeaderEpoch })
 		if i < 1 {
 			return errors.New("the consumer reads nothing new")
@@ -201,13 +205,13 @@ func (d *demo) move(ctx context.Context, to int, lost bool) (string, error) {
 	}); err != nil {
 		return "", err
 	}
-	if err := d.count(ctx); err != nil {
+	if err := d.verifyRecords(ctx); err != nil {
 		return "", err
 	}
-	s := d.now()
-	if !lost && s.Again > again {
-		return "", fmt.Errorf("the consumer has read %s records twice at a planned switch", digits(s.Again-again))
+	s := d.snapshot()
+	if !lost && s.ReadTwice > again {
+		return "", fmt.Errorf("the consumer has read %s records twice at a planned switch", formatNumber(s.ReadTwice-again))
 	}
 	return fmt.Sprintf("Offsets go on from %s to %s. Lost %s, doubled %s, waited %.1f s.",
-		digits(last.Offset), digits(next.Offset), digits(s.Lost), digits(s.Doubled), d.clients.longestWait().Seconds()), nil
+		formatNumber(last.Offset), formatNumber(next.Offset), formatNumber(s.Lost), formatNumber(s.Doubled), d.clients.takeMaxAckWait().Seconds()), nil
 }

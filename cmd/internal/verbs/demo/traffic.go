@@ -14,49 +14,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// The producer writes one record every millisecond, in bunches.
-const bunch = 5
+// burstSize is the number of records that the producer writes at once. On average, it writes one record every millisecond.
+const burstSize = 5
 
-// logs holds the records of each partition, in the order of their offsets.
-type logs [partitions][]*kgo.Record
+// topicRecords holds the records that were read from the demo's topic, for each partition in the order of their offsets. The demo compares
+// such sets to find lost or changed records.
+type topicRecords [partitions][]*kgo.Record
 
-// receipt is what a broker has told the producer about the record with a number.
-type receipt struct {
+// produceAck is a broker's acknowledgement of one of the demo producer's numbered records, with the partition and offset that the record
+// got. The demo later checks that the record is still at that offset.
+type produceAck struct {
 	number    int
 	partition int32
 	offset    int64
 }
 
-// clients are an ordinary producer and consumer that know only the front, and are never restarted.
+// clients holds the demo's producer and consumer, and keeps track of what they have written and read. They are ordinary Kafka clients that
+// are configured only with the front's address, and are never restarted.
 type clients struct {
 	producer, consumer       *kgo.Client
 	stopWriting, stopReading context.CancelFunc
 	writing, reading         sync.WaitGroup
 
-	mu       sync.Mutex
-	receipts []receipt
-	refused  error
-	waited   time.Duration // the longest that a record has waited for its receipt
-	view     logs          // what the consumer believes the partitions to hold
-	readings map[int]int   // by number
-	again    int           // records that it has read more than once
+	mu         sync.Mutex
+	acks       []produceAck
+	produceErr error
+	maxAckWait time.Duration // the longest time that a record has waited for its acknowledgement
+	consumed   topicRecords  // the partitions' contents, according to what the consumer has read
+	readCounts map[int]int   // how often the consumer has read each record, by the record's number
+	readTwice  int           // how many records the consumer has read more than once
 }
 
-// at returns the way to an address.
-func at(address string) []kgo.Opt { return []kgo.Opt{kgo.SeedBrokers(address)} }
+// seedOpts returns the options of a client with the given bootstrap address.
+func seedOpts(address string) []kgo.Opt { return []kgo.Opt{kgo.SeedBrokers(address)} }
 
-func dial(way []kgo.Opt, opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append(slices.Concat(way, opts), kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(250*time.Millisecond),
+func dial(clusterOpts []kgo.Opt, opts ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(append(slices.Concat(clusterOpts, opts), kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(250*time.Millisecond),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }))...)
 }
 
 func newClients(front string) (_ *clients, err error) {
-	c := &clients{readings: map[int]int{}}
-	c.producer, err = dial(at(front), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(1<<20))
+	c := &clients{readCounts: map[int]int{}}
+	c.producer, err = dial(seedOpts(front), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MaxBufferedRecords(1<<20))
 	if err != nil {
 		return nil, err
 	}
-	c.consumer, err = dial(at(front), kgo.ConsumerGroup("shop"), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	c.consumer, err = dial(seedOpts(front), kgo.ConsumerGroup("shop"), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.AutoCommitInterval(100*time.Millisecond), kgo.HeartbeatInterval(300*time.Millisecond))
 	if err != nil {
 		c.producer.Close()
@@ -69,14 +72,14 @@ func newClients(front string) (_ *clients, err error) {
 	c.writing.Go(func() { c.write(writing) })
 	c.reading.Go(func() {
 		for reading.Err() == nil {
-			c.take(c.consumer.PollFetches(reading).Records())
+			c.addConsumed(c.consumer.PollFetches(reading).Records())
 		}
 	})
 	return c, nil
 }
 
 func (c *clients) write(ctx context.Context) {
-	for n := 0; n%bunch != 0 || backoff.Sleep(ctx, bunch*time.Millisecond); n++ {
+	for n := 0; n%burstSize != 0 || backoff.Sleep(ctx, burstSize*time.Millisecond); n++ {
 		sent := time.Now()
 		c.producer.Produce(context.WithoutCancel(ctx), &kgo.Record{
 			Topic:     topic,
@@ -87,28 +90,29 @@ func (c *clients) write(ctx context.Context) {
 		}, func(r *kgo.Record, err error) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.refused = cmp.Or(c.refused, err)
+			c.produceErr = cmp.Or(c.produceErr, err)
 			if err == nil {
-				c.receipts = append(c.receipts, receipt{n, r.Partition, r.Offset})
-				c.waited = max(c.waited, time.Since(sent))
+				c.acks = append(c.acks, produceAck{n, r.Partition, r.Offset})
+				c.maxAckWait = max(c.maxAckWait, time.Since(sent))
 			}
 		})
 	}
 }
 
-// take lets a record replace what the consumer has read from its offset on.
-func (c *clients) take(records []*kgo.Record) {
+// addConsumed stores records that the consumer has read. Each record replaces all stored records of its partition at the same or a higher
+// offset.
+func (c *clients) addConsumed(records []*kgo.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range records {
-		if r.Partition >= partitions { // a visitor has added it
+		if r.Partition >= partitions { // somebody has added partitions to the demo's topic
 			continue
 		}
-		c.view[r.Partition] = append(below(c.view[r.Partition], r.Offset), r)
-		if n, ours := number(r); ours {
-			c.readings[n]++
-			if c.readings[n] == 2 {
-				c.again++
+		c.consumed[r.Partition] = append(below(c.consumed[r.Partition], r.Offset), r)
+		if n, ours := recordNumber(r); ours {
+			c.readCounts[n]++
+			if c.readCounts[n] == 2 {
+				c.readTwice++
 			}
 		}
 	}
@@ -119,23 +123,23 @@ func below(records []*kgo.Record, offset int64) []*kgo.Record {
 	return records[:i]
 }
 
-// seen returns a copy of the consumer's view of a partition.
-func (c *clients) seen(partition int) []*kgo.Record {
+// consumedRecords returns a copy of the list of records that the consumer has read from a partition.
+func (c *clients) consumedRecords(partition int) []*kgo.Record {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.Clone(c.view[partition])
+	return slices.Clone(c.consumed[partition])
 }
 
-// longestWait returns the producer's longest wait since the last call.
-func (c *clients) longestWait() (d time.Duration) {
+// takeMaxAckWait returns the producer's longest wait for an acknowledgement since the last call.
+func (c *clients) takeMaxAckWait() (d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d = c.waited
-	c.waited = 0
+	d = c.maxAckWait
+	c.maxAckWait = 0
 	return d
 }
 
-// finish ends the writing, and waits for the last receipts.
+// finish stops the producer from writing, and waits for the outstanding acknowledgements.
 func (c *clients) finish(ctx context.Context) error {
 	c.stopWriting()
 	c.writing.Wait()

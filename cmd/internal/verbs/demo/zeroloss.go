@@ -12,14 +12,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// lag is how late the mirror gets each answer of the primary before that dies.
-const lag = 300 * time.Millisecond
+// fetchDelay is the time by which the demo delays each of the primary's Fetch responses before it kills the primary.
+const fetchDelay = 300 * time.Millisecond
 
-// protect adds zero_loss to the instances' files, and waits until the topic is protected. The first act would stand still
-// with that key, because it pauses the mirror.
-func (s *site) protect(ctx context.Context) error {
+// enableZeroLoss adds zero_loss to the instances' configuration files, and waits until the topic is protected. The demo can't begin with
+// zero_loss, because the first stage pauses the mirror, and the clients would then be blocked.
+func (s *installation) enableZeroLoss(ctx context.Context) error {
 	for c := range s.instances {
-		if err := os.WriteFile(s.path(c), s.text(c, ", zero_loss: {topics: ["+topic+"]}"), 0o600); err != nil {
+		if err := os.WriteFile(s.configPath(c), s.configText(c, ", zero_loss: {topics: ["+topic+"]}"), 0o600); err != nil {
 			return err
 		}
 	}
@@ -37,13 +37,14 @@ func (s *site) protect(ctx context.Context) error {
 	})
 }
 
-// lagBehind delays all reading from the primary for the rest of its life, and returns between two of the mirror's reads. Late
-// writes to the standby would prove nothing, because the mirror's instance there outlives the primary with those records.
-func (s *site) lagBehind(ctx context.Context) {
+// delayPrimaryFetches delays all of the primary's Fetch responses from now on, so that the mirror lags. It returns between two of the
+// mirror's fetches. Delaying the writes to the standby instead would not demonstrate zero loss, because the standby's instance survives the
+// primary and would still write the records that it has fetched.
+func (s *installation) delayPrimaryFetches(ctx context.Context) {
 	c := s.clusters[primary]
 	c.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) {
-		c.SleepControl(func() { time.Sleep(lag) })
+		c.SleepControl(func() { time.Sleep(fetchDelay) })
 		return nil, nil, false
 	})
-	backoff.Sleep(ctx, 4*lag+lag*2/3)
+	backoff.Sleep(ctx, 4*fetchDelay+fetchDelay*2/3)
 }

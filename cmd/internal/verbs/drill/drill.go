@@ -1,10 +1,13 @@
-// Package drill rehearses a failover on the running installation. It only reads the topics that the operator names
-// (real_topic_steps.go). What it stops, writes to and starts again are stand-ins for them (standin_steps.go), because
-// the failover of a real topic leaves traces. Readers would process the drill's records, the failback would cut clients'
-// acknowledged writes and copy a compacted topic again, the leader epoch never falls, and a disaster meanwhile would lose more.
+// Package drill rehearses a failover on the running installation. It only reads the topics that the operator names (real_topic_steps.go).
+// It fails over, writes to and fails back temporary stand-in topics instead (standin_steps.go), because the failover of a real topic has
+// lasting effects:
+//   - Consumers would process the drill's records.
+//   - The failback would truncate clients' acknowledged writes, and would copy a compacted topic again.
+//   - The leader epoch would rise, and can never be lowered again.
+//   - A real disaster during the drill would lose more records.
 //
-// A drill announces itself in the ledger before it creates anything, and the instances remove all of it when the drill
-// ends or falls silent (mirror/internal/drillcleanup).
+// A drill stores a note in the ledger before it creates anything. When the drill ends or stops renewing that note, the instances remove
+// everything that the drill has created (mirror/internal/drillcleanup).
 package drill
 
 import (
@@ -33,58 +36,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
 
-// Options configures [Run]. All fields but Topics, Groups, Journal and Troubles are required.
+// Options configures a drill: the mirror and topics whose failover is rehearsed, the access to the clusters and to Lockstep, and the
+// drill's limits. All fields but Topics, Groups, Journal and Problems are required.
 type Options struct {
 	Mirror string
-	Topics []string // the real topics; without any, the drill has one stand-in of its own design
+	// Topics lists the real topics for which stand-ins are created. If it is empty, the drill creates one stand-in with default settings.
+	Topics []string
 	By     string
-	// Groups reports whether the mirror carries a group over. It is nil if the mirror leaves groups alone.
+	// Groups reports whether the mirror copies a consumer group's offsets. It is nil if the mirror copies no groups.
 	Groups func(name string) bool
 
 	Source, Proxy []kgo.Opt
-	View          *ledger.View // must be running
+	View          *ledger.View // the in-memory copy of the ledger, which must already be running
 	Writer        *ledger.Writer
-	Journal       *journal.Journal // of zero_loss; Run runs it
-	// Command runs a verb on the running Lockstep, and waits for it until shortly before the context's deadline.
+	Journal       *journal.Journal // the zero-loss journal; the drill starts reading it
+	// Command sends a command to the running Lockstep. It waits for the command to finish, at most until shortly before the context's
+	// deadline.
 	Command func(context.Context, control.Request) (*control.Result, error)
-	// Troubles returns those of the running Lockstep's verdict.
-	Troubles func(context.Context) ([]problem.Problem, error)
+	// Problems returns the problems that the running Lockstep's verdict lists.
+	Problems func(context.Context) ([]problem.Problem, error)
 
-	MaxPartitions int                                      // of all stand-ins together
-	Newest        int64                                    // how many offsets of each named partition are compared
-	StepTimeout   time.Duration                            // bounds each step
-	Silence       time.Duration                            // see [ledger.Drill]
-	Progress      func(ledger.DrillStep, problem.Commands) // gets the commands that the texts have named so far
+	MaxPartitions int           // the most partitions that all stand-ins together may have
+	Newest        int64         // how many offsets at the end of each real partition are compared
+	StepTimeout   time.Duration // the timeout of each step
+	// Silence is how long the instances wait for the drill to renew its note in the ledger, before they end the drill. See [ledger.Drill].
+	Silence time.Duration
+	// Progress is called after each step. It also gets the commands that the steps' texts have suggested so far.
+	Progress func(ledger.DrillStep, problem.Commands)
 }
 
-// drill is one run.
+// drill is one run of a failover rehearsal. It holds the Kafka clients, the temporary stand-in topics with the records expected in them,
+// and the results of the steps so far.
 type drill struct {
 	Options
 	source, proxy *kgo.Client
 	result        ledger.DrillResult
 	standIns      []string
 	group         string
-	shapes        []shape // one for each stand-in
-	logs          logs
+	specs         []standInSpec // one for each stand-in
+	logs          expectedLogs
 
 	mu        sync.Mutex
 	note      ledger.Drill
 	announced bool
 }
 
-// step is a part of a drill. It returns what it has found, in words.
+// step is one named part of a drill, such as creating the stand-in topics or failing them over. Its function returns a text for the
+// operator that describes the result.
 type step struct {
 	name string
 	run  func(context.Context) (string, error)
 }
 
 const (
-	stepStop = "stop"
-	stepBack = "fail back"
+	stepFailover = "stop"
+	stepFailback = "fail back"
 )
 
-// Run runs a drill and stores its result in the ledger. A drill that fails has a result too. An error means that the
-// drill could not begin, or that the result is not stored.
+// Run runs a drill and stores its result in the ledger. A failed drill also has a result, and causes no error. An error means that the
+// drill could not begin, or that the result could not be stored.
 func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 	d := &drill{Options: o, note: ledger.Drill{
 		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, HeartbeatTimeout: o.Silence,
@@ -116,12 +126,12 @@ func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 		return nil, err
 	}
 	defer d.proxy.Close()
-	d.rehearse(ctx)
+	d.runSteps(ctx)
 	return &d.result, d.finish(context.WithoutCancel(ctx))
 }
 
-// rehearse runs the steps up to the first that fails.
-func (d *drill) rehearse(ctx context.Context) {
+// runSteps runs the drill's steps in order, and stops at the first step that fails.
+func (d *drill) runSteps(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -132,26 +142,26 @@ func (d *drill) rehearse(ctx context.Context) {
 	}
 	steps := []step{{"check", d.check}}
 	if len(d.Topics) > 0 {
-		steps = append(steps, step{"measure", d.measureNamed}, step{"compare", d.compareNamed})
+		steps = append(steps, step{"measure", d.measureRealTopics}, step{"compare", d.compareRealTopics})
 	}
 	steps = append(steps, step{"create", d.create}, step{"mirror", d.mirror})
 	if len(d.Topics) == 0 {
 		steps = append(steps, step{"measure", d.measureStandIn})
 	}
 	if d.Journal != nil {
-		steps = append(steps, step{"protect", d.protect})
+		steps = append(steps, step{"protect", d.measureZeroLoss})
 	}
-	steps = append(steps, step{stepStop, d.stop}, step{"write", d.write},
-		step{"read back", d.readBack}, step{stepBack, d.failBack}, step{"verify", d.verify})
+	steps = append(steps, step{stepFailover, d.failOver}, step{"write", d.write},
+		step{"read back", d.readBack}, step{stepFailback, d.failBack}, step{"verify", d.verify})
 	for _, s := range steps {
-		d.do(ctx, s)
+		d.runStep(ctx, s)
 		if !d.result.Passed {
 			return
 		}
 	}
 }
 
-func (d *drill) do(ctx context.Context, s step) {
+func (d *drill) runStep(ctx context.Context, s step) {
 	d.mu.Lock()
 	d.note.Step = s.name
 	d.mu.Unlock()
@@ -174,16 +184,17 @@ func (d *drill) do(ctx context.Context, s step) {
 	d.Progress(done, d.result.Commands)
 }
 
-// announce writes the drill's note. From then on, the instances answer for the stand-ins.
+// announce stores the drill's note in the ledger. From then on, the instances are responsible for the stand-ins.
 func (d *drill) announce(ctx context.Context) error {
 	d.mu.Lock()
-	d.announced = true // even a write that fails may have landed
+	d.announced = true // set before the write, because a write that returns an error may still have been stored
 	note := d.note
 	d.mu.Unlock()
 	return d.Writer.PutNotes(ctx, ledger.DrillNote.New(note.ID, note))
 }
 
-// heartbeat repeats the announcement until ctx ends or the instances have given the drill up.
+// heartbeat stores the drill's note in the ledger again and again, to show that the drill is still running. It returns when ctx ends, or
+// with an error when the instances have ended the drill.
 func (d *drill) heartbeat(ctx context.Context) error {
 	for backoff.Sleep(ctx, min(time.Second, d.Silence/4)) {
 		if ledger.DrillEndNote.Find(d.View, d.result.ID) != nil {
@@ -193,16 +204,16 @@ func (d *drill) heartbeat(ctx context.Context) error {
 		announced := d.announced
 		d.mu.Unlock()
 		if announced {
-			_ = d.announce(ctx) // the instances decide when too many are missing
+			_ = d.announce(ctx) // if too many heartbeats fail, the instances end the drill
 		}
 	}
 	return nil
 }
 
-// finish has the stand-ins removed, and stores the result.
+// finish makes the instances remove the stand-ins, and stores the drill's result in the ledger.
 func (d *drill) finish(ctx context.Context) error {
 	if d.announced {
-		d.do(ctx, step{"clean up", d.cleanUp})
+		d.runStep(ctx, step{"clean up", d.cleanUp})
 	}
 	if d.result.Passed {
 		on := "a topic of its own"
@@ -211,7 +222,7 @@ func (d *drill) finish(ctx context.Context) error {
 		}
 		d.result.Text = fmt.Sprintf("The drill passed for %s: the failover took %.1f s, the failback %.1f s, "+
 			"and losing the source would have cost %s.",
-			on, d.seconds(stepStop), d.seconds(stepBack), atMost(d.result.LostRecords))
+			on, d.seconds(stepFailover), d.seconds(stepFailback), atMost(d.result.LostRecords))
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.StepTimeout)
 	defer cancel()
@@ -228,7 +239,7 @@ func (d *drill) seconds(name string) float64 {
 func (d *drill) cleanUp(ctx context.Context) (string, error) {
 	err := d.Writer.PutNotes(ctx, ledger.DrillEndNote.New(d.result.ID, ledger.DrillEnd{}))
 	if err == nil {
-		err = until(ctx, func() error {
+		err = retry(ctx, func() error {
 			end, err := ledger.DrillEndNote.Value(d.View, d.result.ID)
 			if err != nil || end.Removed {
 				return err
@@ -242,7 +253,7 @@ func (d *drill) cleanUp(ctx context.Context) (string, error) {
 	return "nothing of the drill is left on either cluster", nil
 }
 
-// partitions returns the ledger's entries of some topics.
+// partitions returns the ledger entries of all partitions of the given topics.
 func (d *drill) partitions(topics []string) (out []*ledger.Partition) {
 	for _, topic := range topics {
 		d.View.EachOf(topic, func(p *ledger.Partition) { out = append(out, p) })
@@ -250,8 +261,8 @@ func (d *drill) partitions(topics []string) (out []*ledger.Partition) {
 	return out
 }
 
-// until repeats try until it succeeds. When ctx ends, it reports the latest error that says more than that.
-func until(ctx context.Context, try func() error) error {
+// retry calls try until it succeeds or ctx ends. If ctx ends, the returned error includes the last error that try returned before the end.
+func retry(ctx context.Context, try func() error) error {
 	var last error
 	for pauses := backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {
 		err := try()
@@ -267,22 +278,22 @@ func until(ctx context.Context, try func() error) error {
 	}
 }
 
-// offsets lists the topics' offsets, and tries again while a partition has none.
-func offsets(ctx context.Context, cl *kgo.Client, m logread.OffsetSpec, topics []string) (l ask.ListedOffsets, err error) {
-	err = until(ctx, func() (err error) {
+// listOffsets lists the topics' offsets. It retries until it has an offset for every partition.
+func listOffsets(ctx context.Context, cl *kgo.Client, m logread.OffsetSpec, topics []string) (l ask.ListedOffsets, err error) {
+	err = retry(ctx, func() (err error) {
 		l, err = ask.Offsets(ctx, cl, m, topics...)
 		return err
 	})
 	return l, err
 }
 
-// arrived waits until the proxy shows the given ends.
-func (d *drill) arrived(ctx context.Context, want kadm.Offsets) error {
+// awaitMirrored waits until the high watermarks that the proxy returns have reached the offsets in want.
+func (d *drill) awaitMirrored(ctx context.Context, want kadm.Offsets) error {
 	if len(want) == 0 {
 		return nil
 	}
-	return until(ctx, func() error {
-		ends, err := offsets(ctx, d.proxy, logread.HighWatermark, want.TopicsSet().Topics())
+	return retry(ctx, func() error {
+		ends, err := listOffsets(ctx, d.proxy, logread.HighWatermark, want.TopicsSet().Topics())
 		for _, o := range want.Sorted() {
 			if end := ends.Of(o.Topic, o.Partition).Offset; err == nil && end < o.At {
 				err = problem.Errorf("%s is mirrored up to offset %d of %d: %s names what holds the mirror back",

@@ -55,7 +55,7 @@ func TestMeasureCountsWhatIsNotHere(t *testing.T) {
 				source.DropControl()
 				return nil, fill(t.Context(), d.proxy, behind, "v"), false // the mirror catches up after the ends were taken
 			})
-			_, err := d.measure(t.Context(), []string{"orders"})
+			_, err := d.measureLoss(t.Context(), []string{"orders"})
 			require.NoError(t, err)
 			require.EqualValues(t, behind, d.result.LostRecords)
 		}
@@ -67,7 +67,7 @@ func TestADifferenceFailsWithoutQuotingRecords(t *testing.T) {
 		d := &drill{Options: Options{Mirror: "dc1", Topics: []string{"orders"}, Newest: 3}}
 		_, d.Source, _ = side(t, 10, "a secret")
 		_, d.Proxy, _ = side(t, 10, "another")
-		_, err := d.compareNamed(t.Context())
+		_, err := d.compareRealTopics(t.Context())
 		require.EqualError(t, err,
 			"orders-0 differs from the source at offset 7 (value): `lockstep verify --mirror dc1 --topic orders` shows how")
 	})
@@ -80,11 +80,11 @@ func TestTheReaderNoticesWhatIsWrong(t *testing.T) {
 		"does not hold the record":  {Offset: 5, Value: []byte("left behind"), LeaderEpoch: 9},
 		"not above the source's 2":  {Offset: 5, Value: []byte("local"), LeaderEpoch: 2},
 	} {
-		l := &log{acked: map[int64]string{4: "mirrored", 5: "left behind"}, next: 4, stop: 5, local: "local"}
-		require.NoError(t, l.read(&kgo.Record{Offset: 4, Value: []byte("mirrored"), LeaderEpoch: 2}))
-		require.ErrorContains(t, l.read(&r), want)
-		require.NoError(t, l.read(&kgo.Record{Offset: 5, Value: []byte("local"), LeaderEpoch: 3}))
-		require.ErrorContains(t, l.read(&kgo.Record{Offset: 6}), "has not written")
+		l := &expectedLog{acked: map[int64]string{4: "mirrored", 5: "left behind"}, next: 4, failoverEnd: 5, valueAfterFailover: "local"}
+		require.NoError(t, l.checkNext(&kgo.Record{Offset: 4, Value: []byte("mirrored"), LeaderEpoch: 2}))
+		require.ErrorContains(t, l.checkNext(&r), want)
+		require.NoError(t, l.checkNext(&kgo.Record{Offset: 5, Value: []byte("local"), LeaderEpoch: 3}))
+		require.ErrorContains(t, l.checkNext(&kgo.Record{Offset: 6}), "has not written")
 	}
 }
 

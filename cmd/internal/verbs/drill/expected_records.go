@@ -9,44 +9,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// log is the drill's own account of a stand-in partition, against which it judges what Lockstep shows.
-type log struct {
-	topic     string
-	partition int32
-	sent      int
-	acked     map[int64]string // the values that the source has acknowledged, by offset
-	end       int64            // of those records
-	shown     int64            // the end that the proxy has shown before the stop
-	stop      int64            // where the stop has ended the mirrored records
-	local     string           // the value that was written there afterwards
+// expectedLog is what a drill expects one partition of a stand-in topic to contain, based on the records that the drill has written. The
+// drill checks the records and offsets that Lockstep returns against it.
+type expectedLog struct {
+	topic              string
+	partition          int32
+	sent               int
+	acked              map[int64]string // the values that the source has acknowledged, by offset
+	end                int64            // the offset after the last acknowledged record
+	visibleEnd         int64            // a high watermark that the proxy had reached before the failover
+	failoverEnd        int64            // the offset at which the mirrored records ended at the failover
+	valueAfterFailover string           // the value that the drill wrote at failoverEnd after the failover
 
-	next  int64 // the offset that the reader must get next
-	epoch int32 // of the record before it
+	next  int64 // the offset that the consumer must read next
+	epoch int32 // the leader epoch of the last record that the consumer has read
 }
 
-func (l *log) String() string { return partkey.Of(l.topic, l.partition).String() }
+func (l *expectedLog) String() string { return partkey.Of(l.topic, l.partition).String() }
 
-// record returns a record with a key of its own, which no cleaner removes.
-func (l *log) record(side string) *kgo.Record {
+// newRecord returns a new record for the partition. Its key is unique, so compaction never removes it.
+func (l *expectedLog) newRecord(side string) *kgo.Record {
 	l.sent++
 	v := fmt.Appendf(nil, "drill record %d of partition %d, written to the %s", l.sent, l.partition, side)
 	return &kgo.Record{Topic: l.topic, Partition: l.partition, Key: v, Value: v}
 }
 
-// read judges the next record that the reader has got after the failover.
-func (l *log) read(r *kgo.Record) error {
-	want, known := l.acked[r.Offset] // a retried write may have left a copy that was never acknowledged
-	if r.Offset == l.stop {
-		want, known = l.local, true
+// checkNext checks that r is the record that the consumer should read next after the failover.
+func (l *expectedLog) checkNext(r *kgo.Record) error {
+	want, known := l.acked[r.Offset] // a retried write may have left a duplicate that was never acknowledged
+	if r.Offset == l.failoverEnd {
+		want, known = l.valueAfterFailover, true
 	}
 	switch {
 	case r.Offset != l.next:
 		return fmt.Errorf("%s: the reader got offset %d instead of %d", l, r.Offset, l.next)
-	case r.Offset > l.stop:
+	case r.Offset > l.failoverEnd:
 		return fmt.Errorf("%s: offset %d holds a record that the drill has not written here", l, r.Offset)
 	case known && string(r.Value) != want:
 		return fmt.Errorf("%s: offset %d does not hold the record that was written there", l, r.Offset)
-	case r.Offset == l.stop && r.LeaderEpoch <= l.epoch:
+	case r.Offset == l.failoverEnd && r.LeaderEpoch <= l.epoch:
 		return fmt.Errorf("%s: the first record after the failover has leader epoch %d, which is not above the source's %d",
 			l, r.LeaderEpoch, l.epoch)
 	}
@@ -55,20 +56,21 @@ func (l *log) read(r *kgo.Record) error {
 	return nil
 }
 
-type logs []*log
+// expectedLogs holds the expected contents of all partitions of a drill's stand-in topics, with one entry for each partition.
+type expectedLogs []*expectedLog
 
-// of returns a partition's log. The drill's clients see no other partitions.
-func (ls logs) of(topic string, partition int32) *log {
+// of returns a partition's expected log. The drill's clients use only the stand-ins' partitions, so the partition should always be found.
+func (ls expectedLogs) of(topic string, partition int32) *expectedLog {
 	for _, l := range ls {
 		if l.partition == partition && l.topic == topic {
 			return l
 		}
 	}
-	return &log{topic: topic, partition: partition, next: -1}
+	return &expectedLog{topic: topic, partition: partition, next: -1}
 }
 
-// offsets returns one offset of each log.
-func (ls logs) offsets(at func(*log) int64) (out kadm.Offsets) {
+// offsets returns, for each partition, the offset that at selects from its expected log.
+func (ls expectedLogs) offsets(at func(*expectedLog) int64) (out kadm.Offsets) {
 	for _, l := range ls {
 		out.AddOffset(l.topic, l.partition, at(l), -1)
 	}

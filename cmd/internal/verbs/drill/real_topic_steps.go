@@ -47,23 +47,23 @@ func (d *drill) check(ctx context.Context) (string, error) {
 	if len(d.Topics) == 0 {
 		// Every broker should lead a partition, so that a failover is tried on all of them.
 		n := min(max(3, len(source.Brokers), len(proxy.Brokers)), d.MaxPartitions)
-		d.shapes = []shape{{partitions: int32(n), replicas: int16(min(3, len(source.Brokers)))}}
+		d.specs = []standInSpec{{partitions: int32(n), replicas: int16(min(3, len(source.Brokers)))}}
 		return "the source and the proxy answer", nil
 	}
 	parts := d.partitions(d.Topics)
-	if err := mirroring(parts); err != nil {
+	if err := checkMirroring(parts); err != nil {
 		return "", problem.Errorf("%w: %s says what to do", err, problem.Run("status"))
 	}
-	d.shapes, err = shapesOf(ctx, d.source, d.Topics)
+	d.specs, err = standInSpecs(ctx, d.source, d.Topics)
 	return fmt.Sprintf("%s of %s: MIRRORING", plural.Of(len(parts), "partition"), plural.Of(len(d.Topics), "topic")), err
 }
 
-// checkClients fails if the destination would refuse the real clients, for which the drill's own can't stand in.
+// checkClients fails if the destination would refuse the real clients. The drill's own clients would not reveal such a problem.
 func (d *drill) checkClients(ctx context.Context) error {
-	if d.Troubles == nil {
+	if d.Problems == nil {
 		return nil
 	}
-	troubles, err := d.Troubles(ctx)
+	troubles, err := d.Problems(ctx)
 	for _, t := range troubles {
 		if t.Kind == needs.KindUnmet && t.Blocks {
 			err = errors.Join(err, problem.Errorf("%s: %s", t.Cause, t.ToDo()))
@@ -72,7 +72,7 @@ func (d *drill) checkClients(ctx context.Context) error {
 	return err
 }
 
-func mirroring(parts []*ledger.Partition) error {
+func checkMirroring(parts []*ledger.Partition) error {
 	for _, p := range parts {
 		switch {
 		case p.Err != nil:
@@ -87,26 +87,26 @@ func mirroring(parts []*ledger.Partition) error {
 	return nil
 }
 
-func (d *drill) measureNamed(ctx context.Context) (string, error) {
-	text, err := d.measure(ctx, d.Topics)
+func (d *drill) measureRealTopics(ctx context.Context) (string, error) {
+	text, err := d.measureLoss(ctx, d.Topics)
 	if err != nil || d.Groups == nil {
 		return text, err
 	}
-	groups, err := d.groupsBack(ctx)
+	groups, err := d.measureGroupRewind(ctx)
 	return text + "; " + groups, err
 }
 
-// measure finds out what a loss of the source would cost at this moment, and how soon those records arrive. It asks the
-// destination first, so the result is never too low.
-func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
-	var here, stable, high ask.ListedOffsets
+// measureLoss determines how many records would be lost if the source were lost now, and how long the mirror takes to copy those records.
+// It reads the destination's high watermarks before the source's, so the count is never too low.
+func (d *drill) measureLoss(ctx context.Context, topics []string) (string, error) {
+	var mirrored, stable, high ask.ListedOffsets
 	var errs [3]error
-	for range 2 { // the first round opens the connections, which would count as lag
-		here, errs[0] = offsets(ctx, d.proxy, logread.HighWatermark, topics)
-		high, errs[1] = offsets(ctx, d.source, logread.HighWatermark, topics)
+	for range 2 { // the first round only opens the connections, because that time would appear as lag
+		mirrored, errs[0] = listOffsets(ctx, d.proxy, logread.HighWatermark, topics)
+		high, errs[1] = listOffsets(ctx, d.source, logread.HighWatermark, topics)
 	}
-	asked := time.Now()
-	stable, errs[2] = offsets(ctx, d.source, logread.Stable, topics)
+	measuredAt := time.Now()
+	stable, errs[2] = listOffsets(ctx, d.source, logread.Stable, topics)
 	if err := errors.Join(errs[:]...); err != nil {
 		return "", fmt.Errorf("list the topics' ends: %w", err)
 	}
@@ -119,9 +119,9 @@ func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
 	g.SetLimit(16)
 	for o, last := range high.Known() {
 		g.Go(func() error {
-			from := here.Of(o.Topic, o.Partition).Offset
+			from := mirrored.Of(o.Topic, o.Partition).Offset
 			to := max(from, min(stable.Of(o.Topic, o.Partition).Offset, last))
-			n, end := d.count(ctx, o.Topic, o.Partition, from, to)
+			n, end := d.countCommitted(ctx, o.Topic, o.Partition, from, to)
 			mu.Lock()
 			defer mu.Unlock()
 			lost += n
@@ -138,21 +138,21 @@ func (d *drill) measure(ctx context.Context, topics []string) (string, error) {
 	if undecided > 0 {
 		text += fmt.Sprintf(" (%d in or after open transactions)", undecided)
 	}
-	if err := d.arrived(ctx, want); err != nil {
+	if err := d.awaitMirrored(ctx, want); err != nil {
 		return "", fmt.Errorf("%s, and the mirror does not catch up: %w", text, err)
 	}
 	if len(want) > 0 {
-		text += fmt.Sprintf("; the mirror had caught up within %.2f s", time.Since(asked).Seconds())
+		text += fmt.Sprintf("; the mirror had caught up within %.2f s", time.Since(measuredAt).Seconds())
 	}
 	return text, nil
 }
 
-// maxCounted bounds how many offsets of a partition are read only to count their records.
+// maxCounted limits how many offsets of a partition are read only to count their records.
 const maxCounted = 10_000
 
-// count returns an upper bound of the committed records in [from, to) on the source, and the end of the last one that it
-// has seen. Each offset that it doesn't read counts as a record.
-func (d *drill) count(ctx context.Context, topic string, partition int32, from, to int64) (n, end int64) {
+// countCommitted returns an upper bound for the number of committed records in [from, to) on the source. Each offset that it doesn't read
+// is counted as a record. end is the offset after the last record that it has read.
+func (d *drill) countCommitted(ctx context.Context, topic string, partition int32, from, to int64) (n, end int64) {
 	ctx, cancel := context.WithTimeout(ctx, d.StepTimeout/4)
 	defer cancel()
 	first := max(from, to-maxCounted)
@@ -173,22 +173,22 @@ func atMost(records int64) string {
 	return "at most " + plural.Of(records, "record")
 }
 
-// groupsBack says how much the named topics' groups would read again.
-func (d *drill) groupsBack(ctx context.Context) (string, error) {
+// measureGroupRewind describes how much the consumer groups of the real topics would read again after a failover.
+func (d *drill) measureGroupRewind(ctx context.Context) (string, error) {
 	source := kadm.NewClient(d.source)
 	listed, err := source.ListGroups(ctx)
 	if err != nil {
 		return "", fmt.Errorf("list the source's groups: %w", err)
 	}
 	names := slices.DeleteFunc(listed.Groups(), func(g string) bool { return !d.Groups(g) || listed[g].ProtocolType == "share" })
-	here := kadm.NewClient(d.proxy).FetchManyOffsets(ctx, names...)
-	return d.result.Commands.Keep(describeGroups(names, d.Topics, source.FetchManyOffsets(ctx, names...), here)), nil
+	onDestination := kadm.NewClient(d.proxy).FetchManyOffsets(ctx, names...)
+	return d.result.Commands.Keep(describeGroups(names, d.Topics, source.FetchManyOffsets(ctx, names...), onDestination)), nil
 }
 
-// describeGroups says how far the groups would go back after a failover. there has their committed offsets on the source, and
-// here those on the destination. A group that lacks an offset here gets a warning instead, because its consumers would fall
-// back on auto.offset.reset.
-func describeGroups(names, topics []string, there, here kadm.FetchOffsetsResponses) problem.Text {
+// describeGroups describes how far the groups would go back after a failover. onSource and onDestination hold the groups' committed offsets
+// on the two clusters. A group with a missing offset on the destination gets a warning instead, because its consumers would fall back on
+// auto.offset.reset.
+func describeGroups(names, topics []string, onSource, onDestination kadm.FetchOffsetsResponses) problem.Text {
 	var unknown []string
 	var known int
 	var worst string
@@ -196,10 +196,10 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 	for _, g := range names {
 		back := int64(0)
 		reads := false
-		lacks := there[g].Err != nil
+		lacks := onSource[g].Err != nil
 		for _, topic := range topics {
-			for p, o := range there[g].Fetched[topic] {
-				h, ok := here[g].Fetched.Lookup(topic, p)
+			for p, o := range onSource[g].Fetched[topic] {
+				h, ok := onDestination[g].Fetched.Lookup(topic, p)
 				if o.At >= 0 {
 					back = back + max(o.At-h.At, 0)
 					reads = true
@@ -233,12 +233,13 @@ func describeGroups(names, topics []string, there, here kadm.FetchOffsetsRespons
 	return problem.Text{Words: text}
 }
 
-func (d *drill) compareNamed(ctx context.Context) (string, error) {
+func (d *drill) compareRealTopics(ctx context.Context) (string, error) {
 	n, err := d.compare(ctx, verify.Options{Topics: d.Topics, Newest: d.Newest})
 	return fmt.Sprintf("both sides agree on the newest %s", plural.Of(n, "record")), err
 }
 
-// compare returns how many records it has found equal.
+// compare compares the topics in o between the source and the proxy, and returns the number of equal records. It returns an error if a
+// partition differs or can't be compared.
 func (d *drill) compare(ctx context.Context, o verify.Options) (int64, error) {
 	o.Source = d.Source
 	o.Destination = d.Proxy
@@ -248,7 +249,9 @@ func (d *drill) compare(ctx context.Context, o verify.Options) (int64, error) {
 	}
 	for _, p := range report.Partitions {
 		switch {
-		case p.Difference != nil: // its text quotes records, which belong neither in the ledger nor on the status page
+		case p.Difference != nil:
+			// The error omits the difference's text, because that text quotes records. Records must not appear in the ledger or on the
+			// status page.
 			return 0, problem.Errorf("%s-%d differs from the source at offset %d (%s): %s shows how",
 				p.Topic, p.Partition, p.Difference.Offset, p.Difference.Kind, problem.Run("verify --mirror", d.Mirror, "--topic", p.Topic))
 		case p.Outcome != verify.Equal:

@@ -19,37 +19,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// shape is what a stand-in has in common with its topic. It gets none of the records, because other people may have
-// rights on it.
-type shape struct {
+// standInSpec holds the partition count, replication factor and configs that a drill copies from a real topic to create its stand-in topic.
+// The real topic's records are not copied, because other users may have rights on the stand-in.
+type standInSpec struct {
 	partitions int32
 	replicas   int16
 	configs    map[string]*string
 }
 
-// shapes reports whether a config changes how a topic fails over. A short retention would only delete the drill's records.
-func shapes(key string) bool {
+// affectsFailover reports whether a topic config changes how the topic fails over, so that the stand-in needs it too. Retention configs are
+// not included, because a short retention would only delete the drill's records.
+func affectsFailover(key string) bool {
 	return slices.Contains([]string{
 		"cleanup.policy", "compression.type", "max.message.bytes", "message.timestamp.type", "min.insync.replicas",
 	}, key)
 }
 
-func shapesOf(ctx context.Context, source *kgo.Client, topics []string) ([]shape, error) {
+func standInSpecs(ctx context.Context, source *kgo.Client, topics []string) ([]standInSpec, error) {
 	details, err := ask.Topics(ctx, source, topics...)
 	if err != nil {
 		return nil, fmt.Errorf("look the topics up on the source: %w", err)
 	}
-	configs, _ := ask.TopicConfigs(ctx, source, topics...) // each has its own error
-	out := make([]shape, len(topics))
+	configs, _ := ask.TopicConfigs(ctx, source, topics...) // each topic's result has its own error
+	out := make([]standInSpec, len(topics))
 	for i, topic := range topics {
 		t := details.Topic(topic)
 		of := configs[topic]
 		if err := cmp.Or(t.Err, of.Err); err != nil {
 			return nil, fmt.Errorf("topic %s on the source: %w", topic, err)
 		}
-		out[i] = shape{int32(len(t.Partitions)), int16(t.Partitions.NumReplicas()), map[string]*string{}}
+		out[i] = standInSpec{int32(len(t.Partitions)), int16(t.Partitions.NumReplicas()), map[string]*string{}}
 		for key, value := range of.Values {
-			if of.Own[key] && shapes(key) {
+			if of.Own[key] && affectsFailover(key) {
 				out[i].configs[key] = &value
 			}
 		}
@@ -58,28 +59,28 @@ func shapesOf(ctx context.Context, source *kgo.Client, topics []string) ([]shape
 }
 
 func (d *drill) create(ctx context.Context) (string, error) {
-	if err := errors.Join(d.allowed(ctx, "source", d.source), d.allowed(ctx, "destination", d.proxy)); err != nil {
+	if err := errors.Join(d.checkStandInRights(ctx, "source", d.source), d.checkStandInRights(ctx, "destination", d.proxy)); err != nil {
 		return "", err
 	}
 	if err := d.announce(ctx); err != nil {
 		return "", fmt.Errorf("announce the drill in the ledger: %w", err)
 	}
 	for i, topic := range d.standIns {
-		s := d.shapes[i]
+		s := d.specs[i]
 		if a, err := kadm.NewClient(d.source).CreateTopic(ctx, s.partitions, s.replicas, s.configs, topic); err != nil {
 			return "", fmt.Errorf("create topic %s on the source: %w %s", topic, err, problem.Quoted(a.ErrMessage))
 		}
 		for p := range s.partitions {
-			d.logs = append(d.logs, &log{topic: topic, partition: p, acked: map[int64]string{}})
+			d.logs = append(d.logs, &expectedLog{topic: topic, partition: p, acked: map[int64]string{}})
 		}
 	}
 	return fmt.Sprintf("%s with %s on the source: %s%s_*",
 		plural.Of(len(d.standIns), "stand-in topic"), plural.Of(len(d.logs), "partition"), ledger.DrillPrefix, d.result.ID), nil
 }
 
-// allowed makes sure that a cluster will let the stand-ins be deleted, before any exists. Brokers tell a user's rights
-// on a name even if no topic has it (KIP-430).
-func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error {
+// checkStandInRights checks that a cluster will let Lockstep's user use and delete the stand-ins, before any stand-in is created. Brokers
+// return a user's rights on a topic name even if the topic doesn't exist (KIP-430).
+func (d *drill) checkStandInRights(ctx context.Context, side string, cl *kgo.Client) error {
 	p, err := ask.MetadataQuery{Topics: d.standIns[:1], Rights: true}.Send(ctx, cl)
 	if err != nil {
 		return fmt.Errorf("the %s does not answer: %w", side, err)
@@ -93,7 +94,7 @@ func (d *drill) allowed(ctx context.Context, side string, cl *kgo.Client) error 
 		case errors.Is(t.Err, kerr.TopicAuthorizationFailed):
 			lacks = append(lacks, op.String()) // The user may not even describe the topic.
 		case len(t.AuthorizedOperations) == 0:
-			// The broker has not told the user's rights, so none is known to be missing.
+			// The broker has not returned the user's rights, so no right is known to be missing.
 		case !slices.Contains(t.AuthorizedOperations, op):
 			lacks = append(lacks, op.String())
 		}

@@ -22,11 +22,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// The steps in this file write, stop and start. They name no topic but the stand-ins.
+// The steps in this file write records, fail over and fail back. They use only the stand-in topics.
 
 const (
-	seeded    = 10 // the records with which each partition begins
-	committed = 4  // where the group stands in them; a group that was reset would not stand there
+	initialRecords = 10 // how many records are first written to each partition
+	// committedOffset is the offset that the drill's group commits. It lies among the initial records, where a reset of the group's offsets
+	// would not put it.
+	committedOffset = 4
 )
 
 // produce writes n records to each partition on the source.
@@ -34,7 +36,7 @@ func (d *drill) produce(ctx context.Context, n int) error {
 	var records []*kgo.Record
 	for _, l := range d.logs {
 		for range n {
-			records = append(records, l.record("source"))
+			records = append(records, l.newRecord("source"))
 		}
 	}
 	if err := d.source.ProduceSync(ctx, records...).FirstErr(); err != nil {
@@ -63,33 +65,33 @@ func (d *drill) underLoad(ctx context.Context, f func() error) error {
 	return cmp.Or(err, g.Wait())
 }
 
-// caughtUp waits until the proxy shows all that the source has acknowledged.
-func (d *drill) caughtUp(ctx context.Context) error {
+// awaitCaughtUp waits until the proxy serves all records that the source has acknowledged.
+func (d *drill) awaitCaughtUp(ctx context.Context) error {
 	for _, l := range d.logs {
-		l.shown = l.end
+		l.visibleEnd = l.end
 	}
-	return d.arrived(ctx, d.logs.offsets(func(l *log) int64 { return l.end }))
+	return d.awaitMirrored(ctx, d.logs.offsets(func(l *expectedLog) int64 { return l.end }))
 }
 
 func (d *drill) mirror(ctx context.Context) (string, error) {
-	if err := d.produce(ctx, seeded); err != nil {
+	if err := d.produce(ctx, initialRecords); err != nil {
 		return "", err
 	}
-	err := until(ctx, func() error {
+	err := retry(ctx, func() error {
 		parts := d.partitions(d.standIns)
 		if len(parts) < len(d.logs) {
 			return problem.Errorf("%d of %d partitions have no instance that mirrors them: %s shows whether all instances run this release",
 				len(d.logs)-len(parts), len(d.logs), problem.Run("instances"))
 		}
-		if err := mirroring(parts); err != nil {
+		if err := checkMirroring(parts); err != nil {
 			return fmt.Errorf("%w: Lockstep's log says why", err)
 		}
 		return nil
 	})
 	if err == nil {
-		err = d.caughtUp(ctx)
+		err = d.awaitCaughtUp(ctx)
 	}
-	text := plural.Of(seeded*len(d.logs), "record")
+	text := plural.Of(initialRecords*len(d.logs), "record")
 	if err == nil && d.Groups != nil {
 		text = text + " and a group's offsets"
 		err = d.commit(ctx)
@@ -97,19 +99,19 @@ func (d *drill) mirror(ctx context.Context) (string, error) {
 	return text + " have arrived", err
 }
 
-// commit commits for the drill's group on the source, and waits until the destination has those offsets.
+// commit commits offsets for the drill's group on the source, and waits until the destination has those offsets.
 func (d *drill) commit(ctx context.Context) error {
 	for _, l := range d.logs {
-		l.next = committed
+		l.next = committedOffset
 	}
-	err := kadm.NewClient(d.source).CommitAllOffsets(ctx, d.group, d.logs.offsets(func(l *log) int64 { return l.next }))
+	err := kadm.NewClient(d.source).CommitAllOffsets(ctx, d.group, d.logs.offsets(func(l *expectedLog) int64 { return l.next }))
 	if err != nil {
 		return fmt.Errorf("commit offsets on the source, which needs Read on the groups with the prefix %s: %w", ledger.DrillPrefix, err)
 	}
-	return until(ctx, func() error {
+	return retry(ctx, func() error {
 		here, err := kadm.NewClient(d.proxy).FetchOffsets(ctx, d.group)
 		for _, l := range d.logs {
-			if o, _ := here.Lookup(l.topic, l.partition); err == nil && o.At != committed {
+			if o, _ := here.Lookup(l.topic, l.partition); err == nil && o.At != committedOffset {
 				err = problem.Errorf("the group's offsets have not arrived: %s says what holds groups back",
 					problem.Run("describe --groups"))
 			}
@@ -120,13 +122,13 @@ func (d *drill) commit(ctx context.Context) error {
 
 func (d *drill) measureStandIn(ctx context.Context) (text string, err error) {
 	err = d.underLoad(ctx, func() (err error) {
-		text, err = d.measure(ctx, d.standIns)
+		text, err = d.measureLoss(ctx, d.standIns)
 		return err
 	})
 	return text, err
 }
 
-// command runs a verb on the stand-ins to its end.
+// command runs a command such as a failover on the stand-ins. It returns an error unless the command has finished for all partitions.
 func (d *drill) command(ctx context.Context, r control.Request) (*control.Result, error) {
 	r.Selection = control.Selection{Mirror: d.Mirror, Topics: d.standIns}
 	r.By = "in a drill by " + d.By
@@ -146,8 +148,9 @@ func (d *drill) command(ctx context.Context, r control.Request) (*control.Result
 	return res, nil
 }
 
-// stop fails over as after a disaster: without catching up, while the source still takes writes.
-func (d *drill) stop(ctx context.Context) (string, error) {
+// failOver fails the stand-ins over as after a disaster: the mirror doesn't catch up first, and records are still being written to the
+// source.
+func (d *drill) failOver(ctx context.Context) (string, error) {
 	var res *control.Result
 	err := d.underLoad(ctx, func() (err error) {
 		res, err = d.command(ctx, control.Request{Verb: control.Failover, Now: true})
@@ -158,13 +161,13 @@ func (d *drill) stop(ctx context.Context) (string, error) {
 	}
 	for _, o := range res.Partitions {
 		l := d.logs.of(o.Topic, o.Partition.Partition)
-		if o.LastFailover == nil || o.LastFailover.Offset < l.shown {
-			return "", fmt.Errorf("%s: the failover has not kept the %d records that readers were shown", l, l.shown)
+		if o.LastFailover == nil || o.LastFailover.Offset < l.visibleEnd {
+			return "", fmt.Errorf("%s: the failover has not kept the %d records that readers were shown", l, l.visibleEnd)
 		}
-		if end := d.released(l); o.LastFailover.Offset < end {
+		if end := d.highestSafeOffset(l); o.LastFailover.Offset < end {
 			return "", fmt.Errorf("%s: the failover has not kept the %d records that zero_loss had called safe", l, end)
 		}
-		l.stop = o.LastFailover.Offset
+		l.failoverEnd = o.LastFailover.Offset
 	}
 	return plural.Of(len(d.logs), "stand-in partition") + " STOPPED while the source took writes", nil
 }
@@ -175,25 +178,26 @@ func (d *drill) write(ctx context.Context) (string, error) {
 		g.Go(func() error {
 			var r *kgo.Record
 			var err error
-			// The instance behind this connection may not have read of the stop yet.
+			// Retry a refused write, because the instance that serves this connection may not have read the failover from the ledger yet.
 			for more := true; more; more = errors.Is(err, kerr.PolicyViolation) && backoff.Sleep(ctx, 50*time.Millisecond) {
-				r, err = d.proxy.ProduceSync(ctx, l.record("destination")).First()
+				r, err = d.proxy.ProduceSync(ctx, l.newRecord("destination")).First()
 			}
 			switch {
 			case err != nil:
 				return fmt.Errorf("write to %s through the proxy: %w", l, err)
-			case r.Offset != l.stop:
+			case r.Offset != l.failoverEnd:
 				return fmt.Errorf("%s: the first write after the failover got offset %d instead of %d; "+
-					"does --destination lead past the proxy?", l, r.Offset, l.stop)
+					"does --destination lead past the proxy?", l, r.Offset, l.failoverEnd)
 			}
-			l.local = string(r.Value)
+			l.valueAfterFailover = string(r.Value)
 			return nil
 		})
 	}
 	return "each partition took a record through the proxy, at the next offset", g.Wait()
 }
 
-// readBack reads as a consumer that has moved here: from its group's offsets, across the stop, to the new record.
+// readBack reads the stand-ins like a consumer that has moved to the destination. It begins at the group's committed offsets, and reads up
+// to the record that was written after the failover.
 func (d *drill) readBack(ctx context.Context) (string, error) {
 	opts := append(slices.Clone(d.Proxy), kgo.ConsumeTopics(d.standIns...), kgo.FetchMaxWait(200*time.Millisecond))
 	who := "a consumer"
@@ -207,13 +211,13 @@ func (d *drill) readBack(ctx context.Context) (string, error) {
 	}
 	defer cl.Close()
 	n := 0
-	for slices.ContainsFunc(d.logs, func(l *log) bool { return l.next <= l.stop }) {
+	for slices.ContainsFunc(d.logs, func(l *expectedLog) bool { return l.next <= l.failoverEnd }) {
 		got := cl.PollFetches(ctx)
 		if err := got.Err(); err != nil {
 			return "", fmt.Errorf("read the stand-ins through the proxy: %w", cmp.Or(context.Cause(ctx), err))
 		}
 		for r := range got.RecordsAll() {
-			if err := d.logs.of(r.Topic, r.Partition).read(r); err != nil {
+			if err := d.logs.of(r.Topic, r.Partition).checkNext(r); err != nil {
 				return "", err
 			}
 			n++
@@ -222,9 +226,11 @@ func (d *drill) readBack(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s read the right %s", who, plural.Of(n, "record")), nil
 }
 
-// failBack mirrors the stand-ins again, which must cut exactly the records that were written here.
+// failBack mirrors the stand-ins again. It checks that the failback truncates exactly the records that were written to the destination
+// after the failover.
 func (d *drill) failBack(ctx context.Context) (string, error) {
-	// The source must end beyond the local record, or the old end would pass for a mirror that has caught up.
+	// Make the source's log longer than the destination's, which includes the record written after the failover. Otherwise the
+	// destination's old high watermark would look as if the mirror had caught up.
 	if err := d.produce(ctx, 2); err != nil {
 		return "", err
 	}
@@ -233,11 +239,11 @@ func (d *drill) failBack(ctx context.Context) (string, error) {
 		return "", err
 	}
 	for _, o := range res.Partitions {
-		if l := d.logs.of(o.Topic, o.Partition.Partition); o.Truncation == nil || o.Truncation.From != l.stop || o.Truncation.End != l.stop+1 {
-			return "", fmt.Errorf("%s: the failback should have cut offset %d and nothing else, but its cut is %+v", l, l.stop, o.Truncation)
+		if l := d.logs.of(o.Topic, o.Partition.Partition); o.Truncation == nil || o.Truncation.From != l.failoverEnd || o.Truncation.End != l.failoverEnd+1 {
+			return "", fmt.Errorf("%s: the failback should have cut offset %d and nothing else, but its cut is %+v", l, l.failoverEnd, o.Truncation)
 		}
 	}
-	return fmt.Sprintf("the failback cut the %s written here, and the mirror caught up", plural.Of(len(d.logs), "record")), d.caughtUp(ctx)
+	return fmt.Sprintf("the failback cut the %s written here, and the mirror caught up", plural.Of(len(d.logs), "record")), d.awaitCaughtUp(ctx)
 }
 
 func (d *drill) verify(ctx context.Context) (string, error) {

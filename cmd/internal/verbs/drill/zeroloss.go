@@ -12,15 +12,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// With zero_loss, the stand-ins' owners mark them in the journal as they do protected topics. The drill writes past the fronts,
-// so it waits for those marks itself.
+// With zero_loss, the instances store safe offsets for the stand-ins in the zero-loss journal, as they do for protected topics. A safe
+// offset is the offset up to which both clusters have a partition. The drill writes directly to the brokers, so no front holds its
+// acknowledgements back, and the drill waits for the safe offsets itself.
 
-// protectedWrites is how many writes are timed.
+// protectedWrites is the number of writes for which the drill measures the delay that zero_loss adds.
 const protectedWrites = 21
 
-func (d *drill) protect(ctx context.Context) (string, error) {
+func (d *drill) measureZeroLoss(ctx context.Context) (string, error) {
 	var topics []zeroloss.TopicProtection
-	err := until(ctx, func() error {
+	err := retry(ctx, func() error {
 		if !d.Journal.Read(func(s *zeroloss.State) { topics = s.Topics(zeroloss.LedgerFacts{}) }) {
 			return fmt.Errorf("the journal of zero_loss can't be read: %w", d.Journal.Err())
 		}
@@ -39,9 +40,9 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 			break
 		}
 		acknowledged := time.Now()
-		d.Journal.Prefetch() // as a front does
+		d.Journal.Prefetch() // a front does the same while it holds an acknowledgement back
 		err = d.Journal.Await(ctx, func(s *zeroloss.State) bool {
-			return !slices.ContainsFunc(d.logs, func(l *log) bool { return s.Part(partkey.Of(l.topic, l.partition)).Safe < l.end })
+			return !slices.ContainsFunc(d.logs, func(l *expectedLog) bool { return s.Part(partkey.Of(l.topic, l.partition)).Safe < l.end })
 		})
 		waits = append(waits, time.Since(acknowledged).Round(time.Millisecond))
 	}
@@ -53,8 +54,9 @@ func (d *drill) protect(ctx context.Context) (string, error) {
 		plural.Of(len(topics), "topic"), waits[len(waits)/2], waits[len(waits)-1], len(waits)), nil
 }
 
-// released returns how far a front could have acknowledged a stand-in's records under zero_loss.
-func (d *drill) released(l *log) (end int64) {
+// highestSafeOffset returns the offset up to which a front could have acknowledged a stand-in partition's records under zero_loss. It
+// returns 0 without zero_loss.
+func (d *drill) highestSafeOffset(l *expectedLog) (end int64) {
 	if d.Journal != nil {
 		d.Journal.Read(func(s *zeroloss.State) { end = s.Part(partkey.Of(l.topic, l.partition)).MaxSafe })
 	}

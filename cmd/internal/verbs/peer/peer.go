@@ -1,5 +1,5 @@
-// Package peer derives the configuration of a peer from that of the Lockstep that has the front. The peer stands in
-// front of a mirror's source and mirrors in the opposite direction, so that clients can go back.
+// Package peer derives the configuration of a peer from the configuration of the first Lockstep, which has the front. A peer is a second
+// Lockstep that is the proxy for a mirror's source. It mirrors in the opposite direction, so that clients can move back.
 package peer
 
 import (
@@ -16,11 +16,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// tokenFile is where the peer looks for its admin token if the first file names none.
+// tokenFile is the path of the peer's admin token, if the first Lockstep's configuration has no token file.
 const tokenFile = "/etc/lockstep/token"
 
-// File returns the peer's file for one mirror of first. The peer listens at address. Comments say what the first file
-// must change, and which rights the peer's users need.
+// File returns the text of the peer's configuration file, for one mirror of the configuration first. The peer listens at address. Comments
+// in the text say what must change in the first Lockstep's file, and which rights the peer's users need.
 func File(first *config.Config, mirror, address string) (string, error) {
 	names := first.ClusterNames()
 	switch {
@@ -53,14 +53,15 @@ func File(first *config.Config, mirror, address string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("write the peer's file: %w", err)
 	}
-	return heading(c, address) + string(text) + grants(first, c), nil
+	return heading(c, address) + string(text) + grantComments(first, c), nil
 }
 
-// derive swaps the sides. All ports keep their distance to the listener's, so two Locksteps can share a machine.
+// derive builds the peer's configuration, in which the source and the destination are exchanged. All ports are shifted by the same amount
+// as the listener's port, so that the two Locksteps can share a machine.
 func derive(first *config.Config, plain config.Listener, m config.Mirror, address string) (*config.Config, error) {
 	host, port := split(address)
 	ip := net.ParseIP(host)
-	wildcard := ip != nil && ip.IsUnspecified() // An address such as 0.0.0.0 can be listened on, but names no machine.
+	wildcard := ip != nil && ip.IsUnspecified() // An address such as 0.0.0.0 can be listened on, but doesn't identify a machine.
 	if host == "" || port == 0 || wildcard {
 		return nil, fmt.Errorf("--address %q is not the host:port under which the first Lockstep can reach the peer", address)
 	}
@@ -83,7 +84,8 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 	c.Listeners = []config.Listener{own}
 	c.Destination = config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL}
 
-	// The login passes through the first Lockstep to its destination, but TLS ends at its listener.
+	// The peer reads its source through the first Lockstep's listener. The SASL login passes through to the brokers, so it is the
+	// destination's login. TLS ends at the listener.
 	m.Source = config.Source{
 		Bootstrap: []string{
 			join(cmp.Or(plain.SNI.BootstrapHost, plain.AdvertisedHost, plainHost), cmp.Or(plain.SNI.AdvertisedPort, plainPort)),
@@ -97,7 +99,7 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 			m.Source.TLS.CAFile = plain.TLS.CertFile
 		}
 	}
-	// they were meant for the other cluster
+	// Reset the settings that were chosen for the first Lockstep's destination.
 	m.ReplicationFactor = 0
 	m.SameOffsets = config.DefaultMirror().SameOffsets
 	c.Mirrors = []config.Mirror{m}
@@ -139,7 +141,7 @@ func heading(c *config.Config, address string) string {
 	return b.String()
 }
 
-// selfSigned reports whether no authority vouches for a listener's certificate, as for one that `lockstep init` has made.
+// selfSigned reports whether a listener's certificate is self-signed, like the certificates that `lockstep init` creates.
 func selfSigned(t config.ListenerTLS) bool {
 	s, err := t.Server("")
 	if s == nil || err != nil {
@@ -149,9 +151,10 @@ func selfSigned(t config.ListenerTLS) bool {
 	return bytes.Equal(leaf.RawIssuer, leaf.RawSubject)
 }
 
-// grants returns the commands that give the peer's users their rights, as comments. They name each cluster by its role
-// in the first file, so that they use the same administrators' files as those of `lockstep init`.
-func grants(first, c *config.Config) string {
+// grantComments returns YAML comments with the commands that give the peer's users their rights. The commands refer to each cluster by its
+// role in the first Lockstep's configuration, so that they use the same administrator login files as the commands that `lockstep init`
+// prints.
+func grantComments(first, c *config.Config) string {
 	var b strings.Builder
 	m := &c.Mirrors[0]
 	for _, side := range []struct {
@@ -171,7 +174,7 @@ func grants(first, c *config.Config) string {
 	return b.String()
 }
 
-// split returns the port 0 if address has none.
+// split splits an address into host and port. The port is 0 if address has no usable port.
 func split(address string) (host string, port int) {
 	host, text, _ := net.SplitHostPort(address)
 	n, _ := strconv.ParseUint(text, 10, 16)

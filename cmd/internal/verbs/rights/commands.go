@@ -12,10 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// UnknownUser stands in the commands for a user whose name only the brokers know.
+// UnknownUser is the placeholder in the commands for a user whose name can't be derived from the login's settings.
 const UnknownUser = "PRINCIPAL"
 
-// User returns the name under which brokers know a login, if they map names as they do by default.
+// User returns the principal name that brokers give to a login, assuming that they use Kafka's default mapping of names.
 func User(s config.Source) string {
 	name := s.SASL.Username
 	switch {
@@ -35,7 +35,8 @@ func User(s config.Source) string {
 	return name
 }
 
-// subject keeps the order of the certificate's own attributes, as Java does. Go's pkix.Name would sort them.
+// subject returns the subject name of the client certificate. It keeps the attributes in the certificate's order, as Java does. Go's
+// pkix.Name would sort them.
 func subject(c *tls.Config) string {
 	var names pkix.RDNSequence
 	if _, err := asn1.Unmarshal(c.Certificates[0].Leaf.RawSubject, &names); err != nil {
@@ -44,11 +45,12 @@ func subject(c *tls.Config) string {
 	return names.String()
 }
 
-// AdminFile is the name by which the commands for the source or the destination refer to an administrator's login.
+// AdminFile returns the name of the file with an administrator's login, which the commands pass as --command-config. role is "source" or
+// "destination".
 func AdminFile(role string) string { return role + "-admin.properties" }
 
-// Commands returns the calls of kafka-acls.sh that give grants to the user of a login, each on one line. The cluster's
-// role is "source" or "destination".
+// Commands returns the kafka-acls.sh command lines that give the grants to the user of the login s. role is the cluster's role, "source" or
+// "destination".
 func Commands(role string, s config.Source, grants []Grant) []string {
 	head := "kafka-acls.sh --bootstrap-server " + problem.QuoteAlone(s.Bootstrap[0])
 	if s.TLS.Enabled || s.SASL.Mechanism != "" {
@@ -56,10 +58,10 @@ func Commands(role string, s config.Source, grants []Grant) []string {
 	}
 	head += " --add --allow-principal " + problem.QuoteAlone("User:"+User(s))
 
-	// One call serves all resources that get the same operations.
+	// All resources that get the same operations share one command.
 	var order []string
 	resources := map[string]string{}
-	for _, g := range needed(grants) {
+	for _, g := range withoutRedundant(grants) {
 		tail := " --operation " + strings.Join(g.Operations, " --operation ")
 		if g.Prefix {
 			tail = " --resource-pattern-type prefixed" + tail
@@ -79,18 +81,18 @@ func Commands(role string, s config.Source, grants []Grant) []string {
 	return out
 }
 
-// needed leaves out each grant that another one includes.
-func needed(grants []Grant) (out []Grant) {
+// withoutRedundant returns the grants that are not covered by another grant in the list.
+func withoutRedundant(grants []Grant) (out []Grant) {
 	for _, g := range grants {
-		if !slices.ContainsFunc(out, g.within) {
-			out = append(slices.DeleteFunc(out, func(o Grant) bool { return o.within(g) }), g)
+		if !slices.ContainsFunc(out, g.coveredBy) {
+			out = append(slices.DeleteFunc(out, func(o Grant) bool { return o.coveredBy(g) }), g)
 		}
 	}
 	return out
 }
 
-// within reports whether o includes all that g grants.
-func (g Grant) within(o Grant) bool {
+// coveredBy reports whether the grant o allows everything that g allows.
+func (g Grant) coveredBy(o Grant) bool {
 	var covered bool
 	switch {
 	case o.Prefix:

@@ -1,5 +1,5 @@
-// Package rights has the one table of what Lockstep's own users need on a cluster with an authorizer. It finds out which
-// of those rights a user lacks (missing.go), and writes the commands that grant them (commands.go).
+// Package rights defines the rights that Lockstep's own users need on a cluster with an authorizer. It also finds out which of those rights
+// a user is missing (missing.go), and writes the commands that grant them (commands.go).
 package rights
 
 import (
@@ -15,10 +15,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Kind is a type of resource, spelled like its flag of kafka-acls.sh.
+// Kind is the type of resource that a Kafka ACL applies to, such as a topic or a group. Its value is the name of the matching flag of
+// kafka-acls.sh.
 type Kind string
 
-// These are the kinds.
+// These are the types of resources on which Lockstep needs rights.
 const (
 	Topic       Kind = "topic"
 	Group       Kind = "group"
@@ -26,10 +27,11 @@ const (
 	Cluster     Kind = "cluster"
 )
 
-// anyName is the name by which a rule covers all resources of its kind.
+// anyName is the wildcard name with which an ACL covers all resources of its type.
 const anyName = "*"
 
-// Grant allows some operations on a resource, or on all whose names have a prefix.
+// Grant is a set of Kafka ACL operations on one resource, or on all resources whose names have a prefix. It describes rights that
+// Lockstep's user needs.
 type Grant struct {
 	Kind       Kind
 	Name       string
@@ -47,26 +49,28 @@ func prefixed(kind Kind, prefix, operations string) Grant {
 	return g
 }
 
-// Ledger is the grant on the ledger's topic.
+// Ledger returns the grant on the ledger's topic.
 func Ledger() Grant { return named(Topic, ledger.Topic, "Create Describe DescribeConfigs Read Write") }
 
-// Stops is the grant on the topic that describes failovers once more, for the day on which the ledger is lost.
-func Stops() Grant { return named(Topic, ledger.FailoversTopic, "Create Describe Read Write") }
+// FailoverBackup returns the grant on the topic __lockstep_stops. That topic holds a second description of each failover, in case the
+// ledger is lost.
+func FailoverBackup() Grant { return named(Topic, ledger.FailoversTopic, "Create Describe Read Write") }
 
-// LedgerTransactions is the grant on the transactions in which the ledger is written.
+// LedgerTransactions returns the grant on the transactional ids with which the ledger is written.
 func LedgerTransactions() Grant {
 	return prefixed(Transaction, ledger.TransactionalIDPrefix, "Write Describe")
 }
 
-// Instances is the grant on the group in which the instances share their work.
+// Instances returns the grant on the consumer group through which the instances divide their work.
 func Instances() Grant { return named(Group, mirror.Group, "Read Describe") }
 
-// Spool is the grant on the topics in which records wait behind an open transaction.
+// Spool returns the grant on the spool topics, in which records wait behind an open transaction.
 func Spool() Grant {
 	return prefixed(Topic, ledger.SpoolPrefix, "Create Alter Describe Read Write Delete")
 }
 
-// Destination returns what a mirror's user needs on the destination. A test holds it to the table in docs/reference/rights.md.
+// Destination returns the grants that a mirror's user needs on the destination. A test checks that they match the table in
+// docs/reference/rights.md.
 func Destination(m *config.Mirror) []Grant {
 	cluster := named(Cluster, "", "Describe DescribeConfigs ClusterAction")
 	if m.ACLs.Enabled {
@@ -77,14 +81,14 @@ func Destination(m *config.Mirror) []Grant {
 	}
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Create Describe DescribeConfigs Alter AlterConfigs Read Write Delete"),
-		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Describe"), Stops()},
+		[]Grant{Ledger(), named(Topic, ledger.FormerTopic, "Describe"), FailoverBackup()},
 		[]Grant{Spool(), named(Topic, ledger.ProbeTopic, "Create Describe DescribeConfigs AlterConfigs Read Write Delete"), Instances()},
 		groups(m, "Read Describe"), groups(m, groupConfigs(OnDestination)),
 		[]Grant{LedgerTransactions(), named(Transaction, anyName, "Write Describe"), cluster},
 	)
 }
 
-// Source returns what a mirror's user needs on the source.
+// Source returns the grants that a mirror's user needs on the source.
 func Source(m *config.Mirror) []Grant {
 	return slices.Concat(
 		matching(Topic, m.Topics.Include, "Describe DescribeConfigs Read"),
@@ -97,7 +101,7 @@ func Source(m *config.Mirror) []Grant {
 	)
 }
 
-// Drill returns what `lockstep drill` needs in addition, on both clusters.
+// Drill returns the additional grants that `lockstep drill` needs on both clusters.
 func Drill() []Grant {
 	return []Grant{prefixed(Topic, ledger.DrillPrefix, "All"), prefixed(Group, ledger.DrillPrefix, "All")}
 }
@@ -108,7 +112,7 @@ const (
 	OnDestination = "destination"
 )
 
-// groupConfigs returns the operations for groups' configs. They get a grant and a command of their own, because
+// groupConfigs returns the operations that are needed for group configs. These operations get a separate grant and command, because
 // kafka-acls.sh refuses them before Kafka 4.0.
 func groupConfigs(role string) string {
 	if role == OnSource {
@@ -117,16 +121,16 @@ func groupConfigs(role string) string {
 	return "DescribeConfigs AlterConfigs"
 }
 
-// GroupConfigs returns the part of a cluster's grants by which groups' configs follow.
+// GroupConfigs returns the grants that are needed to copy group configs, on the cluster with the given role.
 func GroupConfigs(m *config.Mirror, role string) []Grant {
 	grants := groups(m, groupConfigs(role))
-	if role == OnSource { // it lists the groups that have any
+	if role == OnSource { // needed to list the groups that have configs
 		grants = append(grants, named(Cluster, "", "DescribeConfigs"))
 	}
 	return grants
 }
 
-// Quotas returns the part by which quotas are compared, and copied if the mirror does that.
+// Quotas returns the grants that are needed to compare quotas, and to copy them if the mirror copies quotas.
 func Quotas(m *config.Mirror, role string) []Grant {
 	if role == OnDestination && m.CopiesQuotas() {
 		return []Grant{named(Cluster, "", "DescribeConfigs AlterConfigs")}
@@ -134,16 +138,16 @@ func Quotas(m *config.Mirror, role string) []Grant {
 	return []Grant{named(Cluster, "", "DescribeConfigs")}
 }
 
-// Settings returns the part by which the brokers' configs are compared.
+// Settings returns the grants that are needed to compare the brokers' configs.
 func Settings() []Grant { return []Grant{named(Cluster, "", "DescribeConfigs")} }
 
-// Users returns the part by which SCRAM users are listed.
+// Users returns the grants that are needed to list SCRAM users.
 func Users() []Grant { return []Grant{named(Cluster, "", "Describe")} }
 
-// SampleGroup returns a name that the grants on a mirror's groups cover, or "" if there are none.
+// SampleGroup returns a group name that the grants on a mirror's groups cover. It returns "" if the mirror has no such grants.
 func SampleGroup(m *config.Mirror) string {
 	if all := groups(m, ""); len(all) > 0 {
-		return all[0].sample()
+		return all[0].sampleName()
 	}
 	return ""
 }
@@ -155,7 +159,7 @@ func groups(m *config.Mirror, operations string) []Grant {
 	return matching(Group, m.Groups.Include, operations)
 }
 
-// matching returns the narrowest grants that cover some regular expressions.
+// matching returns the narrowest grants that cover all names which the regular expressions can match.
 func matching(kind Kind, expressions []string, operations string) (out []Grant) {
 	for _, e := range slices.Compact(slices.Sorted(slices.Values(expressions))) {
 		var prefix string
@@ -175,7 +179,7 @@ func matching(kind Kind, expressions []string, operations string) (out []Grant) 
 	return out
 }
 
-// String names a grant in a sentence, as in "Read and Describe on the group g".
+// String formats a grant for use in a sentence, as in "Read and Describe on the group g".
 func (g Grant) String() string {
 	operations := strings.Join(g.Operations, ", ")
 	if i := strings.LastIndex(operations, ", "); i >= 0 {

@@ -29,16 +29,17 @@ func Enforced(ctx context.Context, cl *kgo.Client) (bool, error) {
 	return resp.ErrorCode != kerr.SecurityDisabled.Code, nil
 }
 
-// Missing returns the part of each grant that the client's user lacks, or of which the brokers don't tell. It asks them
-// what the user may do instead of reading their ACLs, which say nothing of super users. It changes nothing.
+// Missing returns the grants, each reduced to the operations that the client's user is not allowed, or for which the brokers return no
+// information. It queries the brokers for what the user may do. It doesn't read the ACLs, because ACLs don't show the rights of super
+// users. Missing changes nothing on the cluster.
 func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Grant, _ error) {
 	q := ask.MetadataQuery{Rights: true}
 	for _, g := range grants {
 		if g.Kind == Topic {
-			q.Topics = append(q.Topics, g.sample())
+			q.Topics = append(q.Topics, g.sampleName())
 		}
 	}
-	// Every broker checks a right before it looks whether it is the coordinator, so any of them can be asked.
+	// A broker checks the user's rights before it checks whether it is the coordinator, so the requests can go to any broker.
 	broker := cl.SeedBrokers()[0]
 	if known := cl.DiscoveredBrokers(); len(known) > 0 {
 		broker = known[0]
@@ -47,13 +48,13 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 	if err != nil {
 		return nil, fmt.Errorf("ask for the rights on topics: %w", err)
 	}
-	onTopic := map[string]operations{}
+	onTopic := map[string]allowedOperations{}
 	for name, t := range meta.Topics {
 		if !errors.Is(t.Err, kerr.TopicAuthorizationFailed) {
 			onTopic[name] = t.AuthorizedOperations
 		}
 	}
-	onCluster := operations(meta.AuthorizedOperations) // only up to Kafka 2.7
+	onCluster := allowedOperations(meta.AuthorizedOperations) // Metadata contains these only up to Kafka 2.7
 	describe := &kmsg.DescribeClusterRequest{EndpointType: 1, IncludeClusterAuthorizedOperations: true}
 	if resp, err := describe.RequestWith(ctx, broker); err == nil {
 		onCluster = kadm.DecodeACLOperations(resp.ClusterAuthorizedOperations)
@@ -63,13 +64,13 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 		switch g.Kind {
 		case Topic:
 			has = func(op string) bool {
-				if onTopic[g.sample()].has(op) {
+				if onTopic[g.sampleName()].has(op) {
 					return true
 				}
 				return op == "Create" && onCluster.has(op) // Create on the cluster allows the user to create any topic.
 			}
 		case Group, Transaction:
-			allowed, err := try(ctx, broker, g)
+			allowed, err := tryGrant(ctx, broker, g)
 			if err != nil {
 				return nil, fmt.Errorf("try %s: %w", g, err)
 			}
@@ -83,8 +84,8 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 	return missing, nil
 }
 
-// sample returns a name that the grant covers. It need not exist.
-func (g Grant) sample() string {
+// sampleName returns a resource name that the grant covers. The resource need not exist.
+func (g Grant) sampleName() string {
 	const unused = "any-name-lockstep-check"
 	switch {
 	case g.Prefix:
@@ -95,22 +96,23 @@ func (g Grant) sample() string {
 	return g.Name
 }
 
-// try tries Read on a group or Write on a transactional id, each of which includes Describe, or the rights on a group's configs.
-func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err error) {
+// tryGrant sends a harmless request to test whether the user has a grant on a group or a transactional id. Depending on the grant, it tests
+// Write on the transactional id, the rights on the group's configs, or Read on the group. Read and Write each imply Describe.
+func tryGrant(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err error) {
 	switch {
 	case g.Kind == Transaction:
-		err = trial.Transaction(ctx, broker, g.sample())
+		err = trial.Transaction(ctx, broker, g.sampleName())
 	case slices.Contains(g.Operations, "DescribeConfigs"):
-		err = trial.GroupConfigs(ctx, broker, g.sample(), slices.Contains(g.Operations, "AlterConfigs"))
+		err = trial.GroupConfigs(ctx, broker, g.sampleName(), slices.Contains(g.Operations, "AlterConfigs"))
 	default:
-		err = trial.Group(ctx, broker, g.sample())
+		err = trial.Group(ctx, broker, g.sampleName())
 	}
 
-	// All includes Delete, which is tried by deleting a group. That is safe for a prefix, whose sample is a made-up name.
+	// All includes Delete, which is tested by deleting a group. That is safe for a grant on a prefix, because its sample name is made up.
 	groupPrefix := g.Kind == Group && g.Prefix
 	if err == nil && groupPrefix && slices.Contains(g.Operations, "All") {
 		var resp *kmsg.DeleteGroupsResponse
-		resp, err = (&kmsg.DeleteGroupsRequest{Groups: []string{g.sample()}}).RequestWith(ctx, broker)
+		resp, err = (&kmsg.DeleteGroupsRequest{Groups: []string{g.sampleName()}}).RequestWith(ctx, broker)
 		if err == nil {
 			return len(resp.Groups) == 1 && resp.Groups[0].ErrorCode != kerr.GroupAuthorizationFailed.Code, nil
 		}
@@ -124,10 +126,11 @@ func try(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err er
 	return err == nil, err
 }
 
-// operations is the set in which brokers tell what a user may do.
-type operations []kadm.ACLOperation
+// allowedOperations lists the ACL operations that a broker reports as authorised for the user on one resource. It is compared with the
+// operations that Lockstep needs.
+type allowedOperations []kadm.ACLOperation
 
-func (o operations) has(name string) bool {
+func (o allowedOperations) has(name string) bool {
 	if name == "All" {
 		for _, op := range []string{"Create", "Describe", "DescribeConfigs", "Alter", "AlterConfigs", "Read", "Write", "Delete"} {
 			if !o.has(op) {

@@ -12,16 +12,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// Site is a place where instances run.
+// Site is a group of machines at one location that run Lockstep instances, as given to `lockstep init --hosts`. Each site gets its own
+// configuration file for the load balancer HAProxy.
 type Site struct {
-	Name     string // of the cluster next to it; "" if all instances run at one place
+	Name     string // the name of the cluster at this site; "" if all instances run at one location
 	Hosts    []string
-	Balancer string // the path of its configuration for HAProxy
+	Balancer string // the path of the site's HAProxy configuration
 }
 
 var hostRE = regexp.MustCompile(`^\w[\w.-]*$`)
 
-// parseHosts reads the values of --hosts, each of which is a list of machines, perhaps after a cluster's name and "=".
+// parseHosts parses the values of --hosts. Each value is a comma-separated list of machines, optionally preceded by a cluster's name and
+// "=".
 func parseHosts(values []string, names [2]string) ([]Site, error) {
 	at := map[string][]string{}
 	seen := map[string]bool{}
@@ -57,8 +59,9 @@ func parseHosts(values []string, names [2]string) ([]Site, error) {
 		"If both are at one site, name the machines without a cluster", names[0], names[1])
 }
 
-// balancerText has no section "global", so that it can follow a distribution's own file.
-const balancerText = `# HAProxy for Lockstep's clients{{with .Site}}, at the site of cluster {{.}}{{end}}. Run it on a machine without Lockstep,
+// haproxyTemplate is the template of a site's HAProxy configuration. It has no section "global", so that HAProxy can load it after a Linux
+// distribution's own configuration file.
+const haproxyTemplate = `# HAProxy for Lockstep's clients{{with .Site}}, at the site of cluster {{.}}{{end}}. Run it on a machine without Lockstep,
 # and let {{.Host}} lead there. It works alone, or as a second -f after the file with your global settings.
 
 defaults
@@ -111,8 +114,8 @@ listen lockstep
 {{- end}}
 `
 
-// balancers stages a configuration of HAProxy for each site.
-func (p *plan) balancers(c *config.Config) error {
+// addBalancerConfigs adds an HAProxy configuration for each site to the files that will be written.
+func (p *draft) addBalancerConfigs(c *config.Config) error {
 	l := c.Listeners[0]
 	_, port, _ := net.SplitHostPort(l.Address)
 	_, health, _ := net.SplitHostPort(c.Admin.HealthAddress)
@@ -121,11 +124,11 @@ func (p *plan) balancers(c *config.Config) error {
 		bind = l.AdvertisedHost
 	}
 	named := func(host string) bool { return net.ParseIP(host) == nil }
-	// The port +0 is the one to which the client has connected.
+	// In HAProxy, the server port +0 means the same port to which the client has connected.
 	text := template.Must(template.New("").Funcs(template.FuncMap{
 		"named":  named,
 		"server": func(host string) string { return net.JoinHostPort(host, "+0") },
-	}).Parse(balancerText))
+	}).Parse(haproxyTemplate))
 	for i := range p.sites {
 		site := &p.sites[i]
 		far := []string(nil)
@@ -146,7 +149,7 @@ func (p *plan) balancers(c *config.Config) error {
 			"Binds":  []string{net.JoinHostPort(bind, port), net.JoinHostPort(bind, l.BrokerPorts.String())},
 		})
 		if err == nil {
-			site.Balancer, err = p.files.beside(name, b.String())
+			site.Balancer, err = p.files.addPlain(name, b.String())
 		}
 		if err != nil {
 			return err
@@ -155,8 +158,8 @@ func (p *plan) balancers(c *config.Config) error {
 	return nil
 }
 
-// healthAddress is where balancers ask: on all interfaces, at the port after the admin API's.
-func (p *plan) healthAddress() (string, error) {
+// healthAddress returns the address for the load balancers' health checks. It is on all interfaces, at the port after the admin API's port.
+func (p *draft) healthAddress() (string, error) {
 	_, text, _ := net.SplitHostPort(p.Admin)
 	port, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || port == 0 || port == 65535 {

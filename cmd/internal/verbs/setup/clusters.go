@@ -20,17 +20,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// askLimit bounds the questions to a cluster that has answered once.
-const askLimit = 30 * time.Second
+// queryTimeout limits the total time of the requests to a cluster after the connection has succeeded.
+const queryTimeout = 30 * time.Second
 
-// staged returns a cluster's login with the secrets where they are until the file is written.
-func (p *plan) staged(s *side) config.Source {
-	return s.LoginWithSecretsAt(filepath.Join(p.files.stage, s.role+"-"))
+// stagedLogin returns a cluster's connection settings, with paths that point into the temporary folder. The secrets stay in that folder
+// until the configuration is written.
+func (p *draft) stagedLogin(s *clusterInfo) config.Source {
+	return s.LoginWithSecretsAt(filepath.Join(p.files.tempDir, s.role+"-"))
 }
 
-// ask connects with the login that the file will have.
-func (p *plan) ask(ctx context.Context, s *side, do func(context.Context, *kgo.Client, kadm.Metadata) error) error {
-	to := p.staged(s)
+// withClient connects to a cluster with the login that the new configuration will contain, and calls do with the client.
+func (p *draft) withClient(ctx context.Context, s *clusterInfo, do func(context.Context, *kgo.Client, kadm.Metadata) error) error {
+	to := p.stagedLogin(s)
 	sec, err := brokerlogin.NewSecurity("the "+s.role, to.TLS, to.SASL)
 	if err != nil {
 		return err
@@ -40,25 +41,26 @@ func (p *plan) ask(ctx context.Context, s *side, do func(context.Context, *kgo.C
 		return err
 	}
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	return do(ctx, cl, meta)
 }
 
-// survey learns both clusters' ids and brokers, and whether they check rights.
-func (p *plan) survey(ctx context.Context) error {
+// inspectClusters reads each cluster's id and brokers, whether its Kafka version is new enough for a destination, and whether it has an
+// authorizer.
+func (p *draft) inspectClusters(ctx context.Context) error {
 	if p.Offline {
 		return nil
 	}
 	for _, s := range p.sides() {
-		err := p.ask(ctx, s, func(ctx context.Context, cl *kgo.Client, meta kadm.Metadata) (err error) {
+		err := p.withClient(ctx, s, func(ctx context.Context, cl *kgo.Client, meta kadm.Metadata) (err error) {
 			s.id = meta.Cluster
 			s.brokers = meta.Brokers.NodeIDs()
-			s.fit, err = check.CanHoldCopies(ctx, cl)
+			s.canBeDestination, err = check.CanHoldCopies(ctx, cl)
 			if err != nil {
 				return err
 			}
-			s.enforced, err = rights.Enforced(ctx, cl)
+			s.hasAuthorizer, err = rights.Enforced(ctx, cl)
 			return err
 		})
 		if err != nil && s.EncodingWarning != "" {
@@ -73,7 +75,7 @@ func (p *plan) survey(ctx context.Context) error {
 	if p.src.id == p.dst.id && p.src.id != "" {
 		return fmt.Errorf("source and destination are the same cluster (%s): correct one of them", p.src.id)
 	}
-	if !p.OneWay && !p.src.fit {
+	if !p.OneWay && !p.src.canBeDestination {
 		if p.Protects() {
 			return errors.New("the source is older than Kafka 2.8, so it can't follow the other cluster: leave --zero-loss out")
 		}
@@ -88,21 +90,21 @@ func (p *plan) survey(ctx context.Context) error {
 	return nil
 }
 
-// report adds the commands for the rights that a cluster's user lacks.
-func (p *plan) report(ctx context.Context, s *side) (Cluster, error) {
-	to := p.staged(s)
-	c := Cluster{Role: s.role, Called: s.called(), Brokers: s.brokers, User: rights.User(to)}
-	missing := p.needs(s)
+// describeCluster returns a cluster's entry in the result, including the commands that grant the rights which Lockstep's user is missing.
+func (p *draft) describeCluster(ctx context.Context, s *clusterInfo) (Cluster, error) {
+	to := p.stagedLogin(s)
+	c := Cluster{Role: s.role, Called: s.displayName(), Brokers: s.brokers, User: rights.User(to)}
+	missing := p.requiredGrants(s)
 	switch {
 	case to.SASL.Mechanism == "AWS_MSK_IAM":
 		s.Warnings = append(s.Warnings,
 			p.commands.Sprintf("IAM policies take the place of ACLs there. %s tries the rights", problem.Run("check")))
 		return c, nil
 	case p.Offline:
-	case !s.enforced:
+	case !s.hasAuthorizer:
 		return c, nil
 	default:
-		if err := p.ask(ctx, s, func(ctx context.Context, cl *kgo.Client, _ kadm.Metadata) (err error) {
+		if err := p.withClient(ctx, s, func(ctx context.Context, cl *kgo.Client, _ kadm.Metadata) (err error) {
 			missing, err = rights.Missing(ctx, cl, missing)
 			return err
 		}); err != nil {

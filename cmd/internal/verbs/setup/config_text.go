@@ -8,27 +8,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// lineRE matches the line numbers in the errors of a file that nobody has seen.
+// lineRE matches the line numbers in a configuration's errors. They are removed, because the user has never seen the generated text.
 var lineRE = regexp.MustCompile(`(?m)^line \d+(?:, column \d+)?: `)
 
-// text writes the keys that differ from their defaults, with a comment on those that a reader may wonder about.
-func (p *plan) text(c *config.Config) (string, error) {
+// configText returns the text of the configuration file. The text has only the keys that differ from their defaults, with comments on the
+// keys that need an explanation.
+func (p *draft) configText(c *config.Config) (string, error) {
 	heading := "# A migration. docs/migration.md has the steps, and docs/reference/config.md every key.\n"
 	if p.Standby {
 		heading = "# Disaster recovery. docs/standby.md has the steps, and docs/reference/config.md every key.\n"
 	}
 	switch {
 	case p.OneWay:
-		heading += "# Every instance has this same file, and runs next to " + p.dst.called() + ".\n"
+		heading += "# Every instance has this same file, and runs next to " + p.dst.displayName() + ".\n"
 	case p.Standby || len(p.sites) > 1:
 		heading += fmt.Sprintf("# Every instance has this same file. LOCKSTEP_SITE says where it runs: %s or %s.\n", p.src.name, p.dst.name)
 	}
 	comments := map[string]string{
-		"listeners[0]":                 "The front, for clients. It shows " + p.src.called() + " until `lockstep switch`.",
+		"listeners[0]":                 "The front, for clients. It shows " + p.src.displayName() + " until `lockstep switch`.",
 		"listeners[0].broker_ports":    "Broker id n is at the first of these ports plus n.",
 		"listeners[0].proxy_protocol":  "HAProxy tells each client's address. So could anybody else who reaches these ports.",
-		"clusters[0]":                  "The cluster that has the clients at the beginning" + ids(p.src) + ".",
-		"clusters[1]":                  "The cluster that follows it" + ids(p.dst) + ".",
+		"clusters[0]":                  "The cluster that has the clients at the beginning" + describeBrokerIDs(p.src) + ".",
+		"clusters[1]":                  "The cluster that follows it" + describeBrokerIDs(p.dst) + ".",
 		"clusters[0].read_only":        "Nothing is mirrored back to it (docs/how-to/read-only.md).",
 		"mirrors":                      "What is copied from the cluster with the clients to the other one.",
 		"mirrors[0].topics.include":    "Regular expressions for whole names.",
@@ -52,7 +53,7 @@ func (p *plan) text(c *config.Config) (string, error) {
 	return heading + string(body), err
 }
 
-func ids(s *side) string {
+func describeBrokerIDs(s *clusterInfo) string {
 	switch n := len(s.brokers); n {
 	case 0:
 		return ""

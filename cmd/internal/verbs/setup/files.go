@@ -10,53 +10,56 @@ import (
 	"strings"
 )
 
-// files collects the secrets in a temporary folder, and moves them into place together with the configuration.
-type files struct {
-	path  string // of the configuration
-	dir   string // where the secrets end up
-	stage string // where they are until then; empty before the first
-	names []string
-	// others are the texts of further files beside the configuration, by their paths.
+// outputFiles is the set of files that `lockstep init` writes: the configuration, its secrets and the load balancers' configurations. It
+// keeps the secrets in a temporary folder, and moves all files into place only at the end.
+type outputFiles struct {
+	path        string // the configuration file's path
+	secretsDir  string // the final folder of the secrets
+	tempDir     string // the temporary folder; empty until makeTempDir has created it
+	secretNames []string
+	// others holds the texts of the further files that are written next to the configuration, keyed by their paths.
 	others map[string]string
 	force  bool
 }
 
-func newFiles(path string, force bool) (*files, error) {
-	f := &files{path: path, others: map[string]string{}, force: force}
-	f.dir = f.sibling("secrets")
+func newFiles(path string, force bool) (*outputFiles, error) {
+	f := &outputFiles{path: path, others: map[string]string{}, force: force}
+	f.secretsDir = f.siblingPath("secrets")
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a file: name one with --config", path)
 	}
-	return f, f.vacant(path)
+	return f, f.checkVacant(path)
 }
 
-// sibling returns a path that begins like the configuration's, so that several configurations can share a folder.
-func (f *files) sibling(name string) string {
+// siblingPath returns the configuration's path with name in place of its extension. The shared prefix lets several configurations use the
+// same folder.
+func (f *outputFiles) siblingPath(name string) string {
 	return strings.TrimSuffix(f.path, filepath.Ext(f.path)) + "-" + name
 }
 
-// beside notes a file that holds no secret, and returns the path that it will have.
-func (f *files) beside(name, text string) (string, error) {
-	path := f.sibling(name)
+// addPlain adds a file without secrets, which commit will write next to the configuration. It returns the path that the file will have.
+func (f *outputFiles) addPlain(name, text string) (string, error) {
+	path := f.siblingPath(name)
 	f.others[path] = text
-	return path, f.vacant(path)
+	return path, f.checkVacant(path)
 }
 
-func (f *files) vacant(path string) error {
+func (f *outputFiles) checkVacant(path string) error {
 	if _, err := os.Lstat(path); !f.force && err == nil {
-		return taken(path)
+		return existsError(path)
 	}
 	return nil
 }
 
-func taken(path string) error {
+func existsError(path string) error {
 	return fmt.Errorf("%s exists: name another file with --config, or replace it with --force", path)
 }
 
-// prepare makes the temporary folder beside the configuration, so that a rename can move its files.
-func (f *files) prepare() (err error) {
-	if f.stage == "" {
-		f.stage, err = os.MkdirTemp(filepath.Dir(f.path), ".lockstep-init-")
+// makeTempDir creates the temporary folder, unless it exists. The folder is next to the configuration, so that its files can be moved by a
+// rename.
+func (f *outputFiles) makeTempDir() (err error) {
+	if f.tempDir == "" {
+		f.tempDir, err = os.MkdirTemp(filepath.Dir(f.path), ".lockstep-init-")
 	}
 	if perr, ok := errors.AsType[*fs.PathError](err); ok {
 		return fmt.Errorf("%s can't be written: %w", f.path, perr.Err)
@@ -64,30 +67,30 @@ func (f *files) prepare() (err error) {
 	return err
 }
 
-// add stages a secret, and returns the path that it will have.
-func (f *files) add(name string, content []byte) (string, error) {
-	path := filepath.Join(f.dir, name)
-	if err := errors.Join(f.vacant(path), f.prepare()); err != nil {
+// addSecret writes a secret into the temporary folder, and returns the path that the secret will have after commit.
+func (f *outputFiles) addSecret(name string, content []byte) (string, error) {
+	path := filepath.Join(f.secretsDir, name)
+	if err := errors.Join(f.checkVacant(path), f.makeTempDir()); err != nil {
 		return "", err
 	}
-	if !slices.Contains(f.names, name) {
-		f.names = append(f.names, name)
+	if !slices.Contains(f.secretNames, name) {
+		f.secretNames = append(f.secretNames, name)
 	}
-	return path, os.WriteFile(filepath.Join(f.stage, name), content, 0o600)
+	return path, os.WriteFile(filepath.Join(f.tempDir, name), content, 0o600)
 }
 
-// commit puts the configuration into place last, because a running Lockstep follows it.
-func (f *files) commit(text string) error {
-	if err := f.prepare(); err != nil {
+// commit moves all files into place. The configuration comes last, because a running Lockstep reloads it as soon as it changes.
+func (f *outputFiles) commit(text string) error {
+	if err := f.makeTempDir(); err != nil {
 		return err
 	}
-	err := f.vacant(f.path)
-	if err == nil && len(f.names) > 0 {
-		err = os.MkdirAll(f.dir, 0o700)
+	err := f.checkVacant(f.path)
+	if err == nil && len(f.secretNames) > 0 {
+		err = os.MkdirAll(f.secretsDir, 0o700)
 	}
-	for _, name := range f.names {
+	for _, name := range f.secretNames {
 		if err == nil {
-			err = f.place(filepath.Join(f.stage, name), filepath.Join(f.dir, name))
+			err = f.moveIntoPlace(filepath.Join(f.tempDir, name), filepath.Join(f.secretsDir, name))
 		}
 	}
 	for path, text := range f.others {
@@ -101,30 +104,31 @@ func (f *files) commit(text string) error {
 	return f.write(f.path, text)
 }
 
-func (f *files) write(path, text string) error {
-	staged := filepath.Join(f.stage, "text")
+func (f *outputFiles) write(path, text string) error {
+	staged := filepath.Join(f.tempDir, "text")
 	if err := os.WriteFile(staged, []byte(text), 0o644); err != nil {
 		return err
 	}
-	return f.place(staged, path)
+	return f.moveIntoPlace(staged, path)
 }
 
-// place claims the name first, so that a file that has appeared meanwhile is not replaced.
-func (f *files) place(from, to string) error {
+// moveIntoPlace renames a file to its final path. Without --force, it first creates that path exclusively, so that it doesn't replace a
+// file that has appeared in the meantime.
+func (f *outputFiles) moveIntoPlace(from, to string) error {
 	if !f.force {
-		claim, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+		placeholder, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if errors.Is(err, fs.ErrExist) {
-			return taken(to)
+			return existsError(to)
 		} else if err != nil {
 			return err
 		}
-		_ = claim.Close()
+		_ = placeholder.Close()
 	}
 	return os.Rename(from, to)
 }
 
-func (f *files) discard() {
-	if f.stage != "" {
-		_ = os.RemoveAll(f.stage)
+func (f *outputFiles) discard() {
+	if f.tempDir != "" {
+		_ = os.RemoveAll(f.tempDir)
 	}
 }

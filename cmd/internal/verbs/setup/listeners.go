@@ -21,9 +21,9 @@ import (
 )
 
 const (
-	// firstBrokerPort is the distance from a listener's port to that of broker 0.
-	firstBrokerPort = 8
-	// spareIDs is the least number of broker ids above the highest that get a port, for brokers that are added later.
+	// brokerPortOffset is added to a listener's port to get the port of broker 0.
+	brokerPortOffset = 8
+	// spareIDs is the minimum number of ports that are reserved above the highest broker id's port, for brokers that are added later.
 	spareIDs = 10
 	// firstEphemeral is the lowest port that Linux gives to outgoing connections by default.
 	firstEphemeral = 32768
@@ -31,13 +31,13 @@ const (
 	certificateName, keyName = "listener.crt", "listener.key"
 )
 
-// hostPort splits a flag's address, which others must be able to connect to.
+// hostPort splits the address given in a flag. It fails unless others could connect to that address.
 func hostPort(flag, address string) (host string, port int, _ error) {
 	host, text, _ := net.SplitHostPort(address)
 	n, err := strconv.ParseUint(text, 10, 16)
 	ip := net.ParseIP(host)
 	noPort := err != nil || n == 0
-	wildcard := ip != nil && ip.IsUnspecified() // An address such as 0.0.0.0 can be listened on, but names no machine.
+	wildcard := ip != nil && ip.IsUnspecified() // An address such as 0.0.0.0 can be listened on, but doesn't identify a machine.
 	if noPort || host == "" || wildcard {
 		return "", 0, fmt.Errorf("%s %q is not the host:port under which others reach this machine", flag, address)
 	}
@@ -46,18 +46,18 @@ func hostPort(flag, address string) (host string, port int, _ error) {
 
 func loopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
 
-// listeners returns the front, whose ports fit the broker ids of both clusters.
-func (p *plan) listeners() ([]config.Listener, error) {
+// listeners returns the configuration's only listener, the front. Its range of ports covers the broker ids of both clusters.
+func (p *draft) listeners() ([]config.Listener, error) {
 	host, port, err := hostPort("--address", p.Address)
 	if err != nil {
 		return nil, err
 	}
 	highest := int(slices.Max(slices.Concat(p.src.brokers, p.dst.brokers, []int32{0})))
 	count := roundUp(highest+1+spareIDs, 50)
-	if port+firstBrokerPort+count-1 > 65535 {
+	if port+brokerPortOffset+count-1 > 65535 {
 		return nil, fmt.Errorf("broker id n gets the port %d+n, so the ids up to %d don't fit: give --address a lower port, "+
 			"or use --offline and replace broker_ports with a name for each broker (sni in docs/how-to/listeners.md)",
-			port+firstBrokerPort, highest)
+			port+brokerPortOffset, highest)
 	}
 	secure, err := p.listenerTLS(host)
 	if err != nil {
@@ -65,9 +65,9 @@ func (p *plan) listeners() ([]config.Listener, error) {
 	}
 	front := config.Listener{
 		Address: net.JoinHostPort(host, strconv.Itoa(port)), TLS: secure,
-		BrokerPorts: config.PortRange{First: port + firstBrokerPort, Last: port + firstBrokerPort + count - 1},
+		BrokerPorts: config.PortRange{First: port + brokerPortOffset, Last: port + brokerPortOffset + count - 1},
 	}
-	if !loopback(host) || p.sites != nil { // the name may be that of a load balancer
+	if !loopback(host) || p.sites != nil { // The host may be a load balancer's, so listen on all interfaces.
 		front.Address = net.JoinHostPort(anyHost(host), strconv.Itoa(port))
 		front.AdvertisedHost = host
 	}
@@ -86,8 +86,9 @@ func anyHost(host string) string {
 	return "0.0.0.0"
 }
 
-// listenerTLS switches TLS on if a cluster has it, because the clients' logins pass through the listeners.
-func (p *plan) listenerTLS(host string) (t config.ListenerTLS, err error) {
+// listenerTLS returns the listeners' TLS settings. It enables TLS if a certificate was given. It also enables TLS if either cluster uses
+// it, because the clients' logins pass through the listeners.
+func (p *draft) listenerTLS(host string) (t config.ListenerTLS, err error) {
 	switch {
 	case p.CertFile != "":
 		t.Enabled = true
@@ -104,10 +105,10 @@ func (p *plan) listenerTLS(host string) (t config.ListenerTLS, err error) {
 	}
 	t = config.ListenerTLS{
 		Enabled:  true,
-		CertFile: filepath.Join(p.files.dir, certificateName),
-		KeyFile:  filepath.Join(p.files.dir, keyName),
+		CertFile: filepath.Join(p.files.secretsDir, certificateName),
+		KeyFile:  filepath.Join(p.files.secretsDir, keyName),
 	}
-	// Clients may already trust the certificate of an earlier run.
+	// Reuse the certificate of an earlier run if it is still valid, because clients may already trust it.
 	cert, _ := os.ReadFile(t.CertFile)
 	key, _ := os.ReadFile(t.KeyFile)
 	if had, bad := tls.X509KeyPair(cert, key); bad != nil || had.Leaf.VerifyHostname(host) != nil || time.Now().After(had.Leaf.NotAfter) {
@@ -116,14 +117,15 @@ func (p *plan) listenerTLS(host string) (t config.ListenerTLS, err error) {
 			return t, fmt.Errorf("make a certificate for the listeners: %w", err)
 		}
 	}
-	_, err = p.files.add(certificateName, cert)
+	_, err = p.files.addSecret(certificateName, cert)
 	if err == nil {
-		_, err = p.files.add(keyName, key)
+		_, err = p.files.addSecret(keyName, key)
 	}
 	return t, err
 }
 
-// selfSigned makes a certificate that can't sign others, so trusting it means trusting only this host.
+// selfSigned creates a self-signed certificate for a host. The certificate can't sign other certificates, so a client that trusts it trusts
+// only this host.
 func selfSigned(host string) (cert, key []byte, _ error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -150,8 +152,8 @@ func selfSigned(host string) (cert, key []byte, _ error) {
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), nil
 }
 
-// admin adds a token if other machines can reach the admin address.
-func (p *plan) admin() (a config.Admin, err error) {
+// adminConfig returns the settings of the admin API. It adds a token if other machines can reach the admin address.
+func (p *draft) adminConfig() (a config.Admin, err error) {
 	a.Address = p.Admin
 	if p.sites != nil {
 		a.HealthAddress, err = p.healthAddress()
@@ -160,17 +162,17 @@ func (p *plan) admin() (a config.Admin, err error) {
 		}
 	}
 	if host, _, bad := net.SplitHostPort(p.Admin); bad == nil && !loopback(host) {
-		token, _ := os.ReadFile(filepath.Join(p.files.dir, "admin-token")) // of an earlier run
+		token, _ := os.ReadFile(filepath.Join(p.files.secretsDir, "admin-token")) // reuse the token of an earlier run
 		if len(token) == 0 {
 			token = []byte(rand.Text() + "\n")
 		}
-		a.TokenFile, err = p.files.add("admin-token", token)
+		a.TokenFile, err = p.files.addSecret("admin-token", token)
 	}
 	return a, err
 }
 
-// listenerNotes says what stands between the clients and the listeners.
-func (p *plan) listenerNotes(c *config.Config) (notes []string) {
+// listenerNotes returns remarks for the operator about what could keep clients from using the listeners.
+func (p *draft) listenerNotes(c *config.Config) (notes []string) {
 	front := c.Listeners[0]
 	switch {
 	case loopback(front.AdvertisedHost):
@@ -186,7 +188,7 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 			front.TLS.CertFile))
 	}
 	if front.TLS.Enabled && !p.src.Login.TLS.Enabled {
-		notes = append(notes, "The listeners use TLS, although "+p.src.called()+
+		notes = append(notes, "The listeners use TLS, although "+p.src.displayName()+
 			" doesn't. Give clients that security.protocol together with the new address")
 	}
 	if !slices.Contains(p.mirror.Topics.Include, ".*") {
@@ -208,15 +210,15 @@ func (p *plan) listenerNotes(c *config.Config) (notes []string) {
 	return notes
 }
 
-// loginNotes takes Lockstep's own two logins for a sign of what the clusters give to clients.
-func (p *plan) loginNotes() []string {
+// loginNotes returns a remark if Lockstep's own logins differ between the clusters, because the clients' logins then probably differ too.
+func (p *draft) loginNotes() []string {
 	switch from, to := p.src.Login.SASL, p.dst.Login.SASL; {
 	case from.Mechanism == to.Mechanism && (p.OneWay || from.Username == to.Username):
 		return nil
-	case p.OneWay: // a read-only cluster rules a swap out
+	case p.OneWay: // logins can't be swapped if a cluster is read-only
 		return []string{
 			"The two logins are of different kinds. Clients keep theirs at a switch, so " +
-				p.dst.called() + " must accept those of " + p.src.called(),
+				p.dst.displayName() + " must accept those of " + p.src.displayName(),
 		}
 	}
 	return []string{

@@ -9,16 +9,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// bracketedRE matches the parts of an expression in which a comma has a meaning.
+// bracketedRE matches the parts of a regular expression in which a comma is legitimate: repetition counts and character classes.
 var bracketedRE = regexp.MustCompile(`\{[^}]*\}|\[[^\]]*\]`)
 
-// selectionNotes names what the user has asked to be mirrored, and the file will leave out all the same.
-func (p *plan) selectionNotes() (notes []string) {
+// selectionNotes returns remarks about the things that the user wants mirrored, but that the new configuration will not mirror.
+func (p *draft) selectionNotes() (notes []string) {
 	topics := p.mirror.Topics
 	for _, x := range topics.Include {
-		// The file has been loaded, so the expressions compile.
+		// The configuration has been loaded, so its expressions compile.
 		start, whole := regexp.MustCompile(x).LiteralPrefix()
-		if name := strings.Trim(x, "^$"); !strings.ContainsAny(name, `\^$*+?()[]{}|`) { // people rarely escape a name's dots
+		if name := strings.Trim(x, "^$"); !strings.ContainsAny(name, `\^$*+?()[]{}|`) {
+			// Treat dots as literal, because people rarely escape the dots in a topic's name.
 			start, whole = name, true
 		}
 		excluding := slices.IndexFunc(topics.Exclude, func(exclude string) bool {
@@ -35,18 +36,18 @@ func (p *plan) selectionNotes() (notes []string) {
 				x, topics.Exclude[excluding]))
 		}
 	}
-	if p.bothWays && p.OneWay { // only the survey may have decided that
+	if p.bothWays && p.OneWay { // OneWay may have been set by inspectClusters, and not by the user
 		notes = append(notes, "This file mirrors nothing back. docs/how-to/read-only.md says how to set up the way back")
 	} else if p.bothWays {
-		notes = append(notes, "The way back needs no flow of its own: after a switch, "+p.src.called()+" follows "+p.dst.called())
+		notes = append(notes, "The way back needs no flow of its own: after a switch, "+p.src.displayName()+" follows "+p.dst.displayName())
 	}
 	switch {
-	case !p.src.enforced:
-	case !p.dst.enforced:
-		notes = append(notes, "ACLs are not copied, because "+p.dst.called()+" has no authorizer. Every client may do everything there")
+	case !p.src.hasAuthorizer:
+	case !p.dst.hasAuthorizer:
+		notes = append(notes, "ACLs are not copied, because "+p.dst.displayName()+" has no authorizer. Every client may do everything there")
 	case p.noACLs:
 		notes = append(notes, "As in MirrorMaker's file, ACLs are not copied. A switch is refused while "+
-			p.dst.called()+" lacks the clients' rules")
+			p.dst.displayName()+" lacks the clients' rules")
 	}
 	return notes
 }

@@ -1,6 +1,7 @@
-// Package setup implements `lockstep init`. It turns what people have into a first configuration: it connects to both
-// clusters (clusters.go), lays out the listeners (listeners.go), looks at what is mirrored (selection.go), writes the text
-// (config_text.go) and the load balancers' (balancer.go), and stores them with the secrets (files.go).
+// Package setup implements `lockstep init`, which creates a first configuration from the addresses and client or MirrorMaker files that the
+// user already has. It connects to both clusters (clusters.go), chooses the listeners' settings (listeners.go), and reviews the selected
+// topics (selection.go). Then it generates the configuration's text (config_text.go) and the load balancers' configurations (balancer.go),
+// and stores them with the secrets (files.go).
 package setup
 
 import (
@@ -19,92 +20,97 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Options are the flags of the verb.
+// Options holds the flags of `lockstep init`, from which a first configuration is generated.
 type Options struct {
-	// Source and Destination are addresses and files. With MirrorMaker, each is at most one alias.
+	// Source and Destination each hold a cluster's addresses and client configuration files. If MirrorMaker is set, each holds at most one
+	// cluster alias from MirrorMaker's file instead.
 	Source, Destination  []string
 	MirrorMaker          string
 	Topics               []string
 	Standby              bool     // for disaster recovery instead of a migration
-	OneWay               bool     // the source is only read
-	ZeroLoss             []string // the topics whose clients wait for both clusters
-	ZeroLossTransactions bool     // all of them do, and so do transactions
+	OneWay               bool     // nothing is ever mirrored back into the source
+	ZeroLoss             []string // the topics that zero_loss protects
+	ZeroLossTransactions bool     // zero_loss protects all topics, and transactions too
 	Hosts                []string
 	Address, Admin       string
-	CertFile, KeyFile    string // of the listeners
+	CertFile, KeyFile    string // the listeners' TLS certificate and key
 	Path                 string
 	Force, Offline       bool
 }
 
-// Result says what was found and written.
+// Result describes what `lockstep init` has found on the clusters and which files it has written, so that the command can print a summary
+// and the next steps.
 type Result struct {
 	Mirror   string
 	Front    string // the address for clients
 	Secrets  string // the folder with the secrets; empty if there are none
 	Clusters [2]Cluster
 	OneWay   bool
-	Sites    []Site // empty unless the machines were named
-	// Notes name what was not carried over, and what needs attention.
+	Sites    []Site // empty without --hosts
+	// Notes are remarks for the operator about settings that were not converted, and about things that need attention.
 	Notes    []string
-	Commands problem.Commands // those that the notes name
+	Commands problem.Commands // the commands that Notes suggest
 }
 
-// Cluster describes the source or the destination.
+// Cluster describes the source or the destination in the result of `lockstep init`: its brokers, Lockstep's user on it, and the commands
+// that grant that user's missing rights.
 type Cluster struct {
 	Role    string
-	Called  string  // as in a sentence
-	Brokers []int32 // nil if it was not asked
+	Called  string  // the cluster's name for use in a sentence, such as "cluster old"
+	Brokers []int32 // nil if the cluster was not contacted
 	User    string
-	// Commands grant the rights that are missing, or all of them if the cluster was not asked.
+	// Commands are the command lines that grant the missing rights. If the cluster was not contacted, they grant all necessary rights.
 	Commands []string
 }
 
-// side is a cluster with what is known about it so far.
-type side struct {
+// clusterInfo holds what `lockstep init` knows about the source or the destination while it builds the configuration: the connection
+// settings from the user's input, and the facts read from the brokers.
+type clusterInfo struct {
 	*clientfile.Cluster
-	role     string
-	name     string
-	fit      bool // it is new enough to be mirrored into
-	id       string
-	brokers  []int32
-	enforced bool // it has an authorizer
+	role             string
+	name             string
+	canBeDestination bool // the cluster's Kafka version is new enough to be mirrored into
+	id               string
+	brokers          []int32
+	hasAuthorizer    bool
 }
 
-// plan is a configuration in the making.
-type plan struct {
+// draft is the configuration that `lockstep init` is building. It holds the flags, the facts about both clusters, the files to write and
+// the remarks for the operator.
+type draft struct {
 	Options
-	src, dst *side
+	src, dst *clusterInfo
 	mirror   config.Mirror
 	sites    []Site
 	noACLs   bool
-	bothWays bool // MirrorMaker's file has the opposite flow too
-	files    *files
+	bothWays bool // MirrorMaker's file also replicates in the opposite direction
+	files    *outputFiles
 	notes    []string
-	commands problem.Commands // those that the notes name
+	commands problem.Commands // the commands that notes suggest
 }
 
-// Protects reports whether the file gets the key zero_loss.
+// Protects reports whether the new configuration will have zero_loss.
 func (o Options) Protects() bool { return len(o.ZeroLoss) > 0 || o.ZeroLossTransactions }
 
 // Run writes the configuration. If it fails, it leaves every file as it was.
 func Run(ctx context.Context, o Options) (*Result, error) {
-	p, err := newPlan(o)
+	p, err := newDraft(o)
 	if err != nil {
 		return nil, err
 	}
 	defer p.files.discard()
 	for _, s := range p.sides() {
 		for name, content := range s.Secrets {
-			if _, err := p.files.add(s.role+"-"+name, content); err != nil {
+			if _, err := p.files.addSecret(s.role+"-"+name, content); err != nil {
 				return nil, err
 			}
 		}
 	}
-	// A mistake in the flags or files is named before any cluster is asked.
+	// Render the configuration once now, so that a mistake in the flags or files is reported before any cluster is contacted.
 	if _, _, err := p.render(); err != nil {
 		return nil, err
 	}
-	if err := p.survey(ctx); err != nil {
+	if err := p.inspectClusters(ctx); err != nil {
 		return nil, err
 	}
 	c, text, err := p.render()
@@ -112,13 +118,13 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		return nil, err
 	}
 	if p.sites != nil {
-		if err := p.balancers(c); err != nil {
+		if err := p.addBalancerConfigs(c); err != nil {
 			return nil, err
 		}
 	}
 	r := &Result{Mirror: p.mirror.Name, Front: p.Address, OneWay: p.OneWay, Sites: p.sites}
 	for i, s := range p.sides() {
-		r.Clusters[i], err = p.report(ctx, s)
+		r.Clusters[i], err = p.describeCluster(ctx, s)
 		if err != nil {
 			return nil, err
 		}
@@ -126,8 +132,8 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	if err := p.files.commit(text); err != nil {
 		return nil, err
 	}
-	if len(p.files.names) > 0 {
-		r.Secrets = p.files.dir
+	if len(p.files.secretNames) > 0 {
+		r.Secrets = p.files.secretsDir
 	}
 	r.Notes = slices.Concat(p.notes, p.selectionNotes(), p.listenerNotes(c))
 	r.Commands = p.commands
@@ -136,18 +142,18 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 			r.Notes = append(r.Notes, s.EncodingWarning)
 		}
 		for _, note := range s.Warnings {
-			r.Notes = append(r.Notes, fmt.Sprintf("For %s: %s", s.called(), note))
+			r.Notes = append(r.Notes, fmt.Sprintf("For %s: %s", s.displayName(), note))
 		}
 	}
 	return r, nil
 }
 
-func (p *plan) sides() []*side { return []*side{p.src, p.dst} }
+func (p *draft) sides() []*clusterInfo { return []*clusterInfo{p.src, p.dst} }
 
-// called names a cluster in a sentence.
-func (s *side) called() string { return "cluster " + s.name }
+// displayName returns the cluster's name for use in a sentence.
+func (s *clusterInfo) displayName() string { return "cluster " + s.name }
 
-func newPlan(o Options) (*plan, error) {
+func newDraft(o Options) (*draft, error) {
 	names := [2]string{"old", "new"}
 	if o.Standby {
 		names = [2]string{"primary", "standby"}
@@ -167,7 +173,7 @@ func newPlan(o Options) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	f, err := read(o)
+	f, err := readFlow(o)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +190,7 @@ func newPlan(o Options) (*plan, error) {
 		return nil, errors.Join(fmt.Errorf("%s selects no topic that Lockstep can select too: name some with --topics", o.MirrorMaker),
 			errors.New(strings.Join(f.Warnings, "\n")))
 	}
-	return &plan{
+	return &draft{
 		Options:  o,
 		files:    files,
 		mirror:   f.Mirror,
@@ -192,12 +198,12 @@ func newPlan(o Options) (*plan, error) {
 		noACLs:   f.NoACLs,
 		bothWays: f.BothWays,
 		notes:    f.Warnings,
-		src:      &side{Cluster: f.Source, role: "source", name: names[0]},
-		dst:      &side{Cluster: f.Destination, role: "destination", name: names[1]},
+		src:      &clusterInfo{Cluster: f.Source, role: "source", name: names[0]},
+		dst:      &clusterInfo{Cluster: f.Destination, role: "destination", name: names[1]},
 	}, nil
 }
 
-func read(o Options) (f *clientfile.Flow, err error) {
+func readFlow(o Options) (f *clientfile.Flow, err error) {
 	if o.MirrorMaker != "" {
 		return clientfile.ReadMirrorMaker(o.MirrorMaker, cmp.Or(o.Source...), cmp.Or(o.Destination...))
 	}
@@ -215,25 +221,26 @@ func read(o Options) (f *clientfile.Flow, err error) {
 	return f, nil
 }
 
-// render returns the configuration as far as it is known, and its text. It loads the text again, so that a file is only
-// written if Lockstep takes it.
-func (p *plan) render() (*config.Config, string, error) {
+// render builds the configuration from what is known so far, and returns it with its text. It parses the text again, so that no file is
+// written that Lockstep would refuse.
+func (p *draft) render() (*config.Config, string, error) {
 	c := config.Default()
 	var err error
 	c.Listeners, err = p.listeners()
 	if err != nil {
 		return nil, "", err
 	}
-	c.Admin, err = p.admin()
+	c.Admin, err = p.adminConfig()
 	if err != nil {
 		return nil, "", err
 	}
-	d := p.dst.LoginWithSecretsAt(filepath.Join(p.files.dir, "destination-"))
+	d := p.dst.LoginWithSecretsAt(filepath.Join(p.files.secretsDir, "destination-"))
 	m := &p.mirror
-	m.Source = p.src.LoginWithSecretsAt(filepath.Join(p.files.dir, "source-"))
+	m.Source = p.src.LoginWithSecretsAt(filepath.Join(p.files.secretsDir, "source-"))
 	m.Topics.OnExclude = config.OnExcludeHold
-	m.SameOffsets.Enabled = !p.Standby                 // a migration ends without Lockstep, and this can't be switched on later
-	if p.src.enforced && p.dst.enforced && !p.noACLs { // a switch is refused while the destination lacks the clients' rules
+	// A migration ends with a detach, and same_offsets can't be enabled after the copy has begun.
+	m.SameOffsets.Enabled = !p.Standby
+	if p.src.hasAuthorizer && p.dst.hasAuthorizer && !p.noACLs { // a switch is refused while the clients' ACLs are missing on the destination
 		m.ACLs.Enabled = true
 		m.ACLs.WritesAtOnce = true
 		m.ACLs.Exclude = []string{config.SystemACLs()}
@@ -244,9 +251,9 @@ func (p *plan) render() (*config.Config, string, error) {
 		{Name: p.dst.name, Bootstrap: d.Bootstrap, TLS: d.TLS, SASL: d.SASL},
 	}
 	if p.sites != nil {
-		c.Limits.DrainDelay = config.Duration(2 * time.Second) // two of the balancer's checks
+		c.Limits.DrainDelay = config.Duration(2 * time.Second) // the time of two health checks of the load balancer
 	}
-	text, err := p.text(&c)
+	text, err := p.configText(&c)
 	if err != nil {
 		return nil, "", err
 	}
@@ -257,8 +264,8 @@ func (p *plan) render() (*config.Config, string, error) {
 	return loaded, text, nil
 }
 
-// needs returns the rights of a cluster's user.
-func (p *plan) needs(s *side) []rights.Grant {
+// requiredGrants returns the rights that Lockstep's user needs on a cluster.
+func (p *draft) requiredGrants(s *clusterInfo) []rights.Grant {
 	var grants []rights.Grant
 	if s == p.dst || !p.OneWay {
 		grants = rights.Destination(&p.mirror)

@@ -212,7 +212,7 @@ func FuzzTextStaysText(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		o := options(t, "a:1", "b:1")
 		o.Topics = []string{text}
-		p, err := newPlan(o)
+		p, err := newDraft(o)
 		require.NoError(t, err)
 		p.src.Login.SASL = config.SASL{Mechanism: "PLAIN", Username: text, PasswordEnv: "P"}
 		if got, file, err := p.render(); err == nil {

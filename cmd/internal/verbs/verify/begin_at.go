@@ -14,16 +14,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/beginnote"
 )
 
-// omit takes the records out of the comparison that topics.begin_at has left out. It reads the ledger only if a
-// destination begins above its source. Without the ledger, those records count as a difference.
-func (r *run) omit(ctx context.Context, parts []*partition) {
+// applyBeginAt excludes from the comparison the records that the mirror has skipped because of topics.begin_at. It reads the ledger only if
+// a partition's log start offset is higher on the destination than on the source. If the ledger can't be read, the skipped records are
+// reported as a difference.
+func (r *verifier) applyBeginAt(ctx context.Context, parts []*partitionJob) {
 	for _, p := range parts {
 		if p.dst.start <= p.src.start || p.report.Compacted {
 			continue
 		}
-		view, err := r.ledger(ctx)
+		view, err := r.loadLedger(ctx)
 		if err != nil {
-			p.note("the ledger can't tell whether the copy begins later on purpose: %v", err)
+			p.addNote("the ledger can't tell whether the copy begins later on purpose: %v", err)
 			continue
 		}
 		if view == nil {
@@ -31,18 +32,19 @@ func (r *run) omit(ctx context.Context, parts []*partition) {
 		}
 		point, err := beginnote.Local.Shared(view, p.at.Topic)
 		if err != nil {
-			p.note("the ledger can't tell whether the copy begins later on purpose: %v", err)
+			p.addNote("the ledger can't tell whether the copy begins later on purpose: %v", err)
 		}
 		if at := min(point.Offset(p.at.Partition), p.dst.start); at > p.src.start && point.Cluster == r.report.Source {
-			p.note("topics.begin_at has left out offsets %d to %d", p.src.start, at-1)
+			p.addNote("topics.begin_at has left out offsets %d to %d", p.src.start, at-1)
 			p.src.start = at
 		}
 	}
 }
 
-// begun returns the topics whose partitions all have a log, and reports the others. Until then the proxy answers with
-// NOT_LEADER_OR_FOLLOWER, which clients retry, and a fill can last for hours.
-func (r *run) begun(ctx context.Context, names []string, topics *ask.Snapshot) []string {
+// dropUnbegunTopics returns names without the topics that have a partition whose copy has not begun, and reports those topics as not
+// compared. The proxy responds to requests for such a partition with NOT_LEADER_OR_FOLLOWER. Retrying would not help soon, because a fill
+// can last for hours.
+func (r *verifier) dropUnbegunTopics(ctx context.Context, names []string, topics *ask.Snapshot) []string {
 	refusing := map[string]bool{}
 	for _, k := range topics.Offsets(ctx, logread.HighWatermark, topics.Keys(names...)).Failed() {
 		refusing[k.Topic] = true
@@ -50,12 +52,12 @@ func (r *run) begun(ctx context.Context, names []string, topics *ask.Snapshot) [
 	if len(refusing) == 0 {
 		return names
 	}
-	view, _ := r.ledger(ctx) // without it, the retries find out whether the refusal passes
+	view, _ := r.loadLedger(ctx) // without the ledger, all topics are kept, and retries show whether the error is temporary
 	return slices.DeleteFunc(names, func(topic string) bool {
 		if view == nil || !refusing[topic] {
 			return false
 		}
-		why := notBegun(view, topic)
+		why := whyNotBegun(view, topic)
 		if why.Words != "" {
 			r.add(PartitionReport{Topic: topic, Partition: -1, Outcome: Failed, Error: why.Words, Commands: why.Commands})
 		}
@@ -63,12 +65,12 @@ func (r *run) begun(ctx context.Context, names []string, topics *ask.Snapshot) [
 	})
 }
 
-// lacks reports a topic or a partition that only the source has. If the mirror has yet to begin it, the destination only
-// lags, which is no difference unless CaughtUp is set.
-func (r *run) lacks(ctx context.Context, d Difference) {
+// reportSourceOnly reports a topic or a partition that exists only on the source. If the mirror has not begun to copy it yet, the
+// destination is merely lagging. It is then reported as not compared instead of different, unless CaughtUp is set.
+func (r *verifier) reportSourceOnly(ctx context.Context, d Difference) {
 	young := problem.Say("it is not mirrored yet: Lockstep finds what is new on the source within seconds, so wait and run this again; "+
 		"if it stays so, %s says why", problem.Run("describe"))
-	view, _ := r.ledger(ctx) // without it, nothing excuses the lack
+	view, _ := r.loadLedger(ctx) // without the ledger, the missing topic or partition is reported as a difference
 	unbegun := view != nil && view.Partition(d.Topic, max(d.Partition, 0)) == nil && !failedOver(view, d.Topic)
 	if unbegun && !r.o.CaughtUp {
 		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: young.Words, Commands: young.Commands})
@@ -81,14 +83,15 @@ func (r *run) lacks(ctx context.Context, d Difference) {
 	r.add(report)
 }
 
-// failedOver reports whether the mirror has left a topic, so that it will begin none of its new partitions.
+// failedOver reports whether a topic has failed over. The mirror will then not copy any new partitions of the topic.
 func failedOver(view *ledger.View, topic string) bool {
 	p := view.Partition(topic, 0)
 	return p != nil && p.Record != nil && p.Stopped()
 }
 
-// notBegun says why a topic has a partition without a log. It returns "" if there is none, or if that is a matter of moments.
-func notBegun(view *ledger.View, topic string) (why problem.Text) {
+// whyNotBegun returns the reason why the copy of one of a topic's partitions has not begun. It returns an empty text if all copies have
+// begun, or will begin in a moment.
+func whyNotBegun(view *ledger.View, topic string) (why problem.Text) {
 	view.EachOf(topic, func(p *ledger.Partition) {
 		switch f := view.ActiveFill(p); {
 		case p.Record == nil || p.Log.Open() != nil:
@@ -102,22 +105,25 @@ func notBegun(view *ledger.View, topic string) (why problem.Text) {
 	return why
 }
 
-type knownLedger struct {
+// cachedLedger is the result of reading the destination's ledger: the ledger's contents, or the error. It is kept so that a run of
+// `lockstep verify` reads the ledger at most once.
+type cachedLedger struct {
 	view *ledger.View
 	err  error
 }
 
-// ledger reads the ledger once for the plan. It returns nil if the destination lists none.
-func (r *run) ledger(ctx context.Context) (*ledger.View, error) {
-	if r.known == nil {
-		r.known = &knownLedger{}
-		r.known.view, r.known.err = r.readLedger(ctx)
+// loadLedger reads the destination's ledger on the first call, and returns the cached result on later calls. It returns nil if the
+// destination has no ledger topic.
+func (r *verifier) loadLedger(ctx context.Context) (*ledger.View, error) {
+	if r.ledgerCache == nil {
+		r.ledgerCache = &cachedLedger{}
+		r.ledgerCache.view, r.ledgerCache.err = r.readLedger(ctx)
 	}
-	return r.known.view, r.known.err
+	return r.ledgerCache.view, r.ledgerCache.err
 }
 
-func (r *run) readLedger(ctx context.Context) (*ledger.View, error) {
-	ctx, cancel := transit.WithTimeout(ctx, r.o.Patience)
+func (r *verifier) readLedger(ctx context.Context) (*ledger.View, error) {
+	ctx, cancel := transit.WithTimeout(ctx, r.o.RetryFor)
 	defer cancel()
 	listed, err := ask.All(ctx, r.dst.cl)
 	former := listed.Topic(ledger.FormerTopic)

@@ -5,17 +5,13 @@ import (
 	"hash/maphash"
 )
 
-// This file compares compacted partitions. A cleaner keeps the last record of every key, and removes a tombstone some
-// time after all older records of its key. So a record that only one side has is acceptable in these cases:
-//
-//   - Both sides have a later record of its key.
-//   - The other side has a later record of its key beyond the compared range, so its cleaner has removed this one.
-//   - It is a tombstone, and the other side has no record of its key left.
-//
-// The keyTable holds the keys whose newest record so far is on one side only. They are few, unless one cleaner has just
-// run. It stores 64-bit hashes, so with a million keys a collision hides a difference with a chance of about 1 in 10^7.
-// A collision never invents one. At the end, settle (compacted_lookup.go) looks the remaining keys up on the other side.
+// This file compares compacted partitions. A log cleaner keeps the last record of every key, and removes a tombstone some time after all
+// older records of its key. So a record that only one cluster has is acceptable in these cases:
+//   - Both clusters have a later record with the same key.
+//   - The other cluster has a later record with the same key beyond the compared range, so its cleaner has removed the earlier record.
+//   - The record is a tombstone, and the other cluster has no record with that key.
 
+// side identifies one of the two clusters that `lockstep verify` compares: the source or the destination.
 type side uint8
 
 const (
@@ -25,8 +21,9 @@ const (
 
 func (s side) other() side { return 1 - s }
 
-// waitingKey is a key whose newest record is on one side only.
-type waitingKey struct {
+// unmatchedKey describes a key of a compacted partition whose newest record so far was found on only one of the two clusters. It holds that
+// record's position, so that the comparison can later check whether compaction explains the missing record.
+type unmatchedKey struct {
 	offset    int64
 	timestamp int64
 	side      side
@@ -35,18 +32,24 @@ type waitingKey struct {
 
 var errTooManyKeys = errors.New("more keys than may be in memory")
 
+// keyTable holds the keys of a compacted partition whose newest record so far was found on only one of the two clusters. It lets the
+// comparison distinguish the effects of compaction from real differences.
+//
+// The table has few keys, unless one cluster's cleaner has just run. It stores 64-bit hashes, so with a million keys a collision hides a
+// difference with a chance of about 1 in 10^7. A collision never causes a false difference. At the end, resolveUnmatched
+// (compacted_lookup.go) looks the remaining keys up on the other cluster.
 type keyTable struct {
 	seed          maphash.Seed
-	keys          map[uint64]waitingKey
+	keys          map[uint64]unmatchedKey
 	max           int
-	shard, shards uint64 // only keys with hash % shards = shard
-	count         int64  // of records on one side only
+	shard, shards uint64 // the table holds only the keys for which hash % shards == shard
+	oneSidedCount int64  // the number of records that only one cluster has
 }
 
-// newKeyTable returns the table for one shard. All shards of a comparison must use the same seed, or a key could fall
-// into none of them.
+// newKeyTable returns the table for one shard of the keys. All shards of a comparison must use the same seed, or a key could belong to no
+// shard.
 func newKeyTable(seed maphash.Seed, limit int, shard, shards uint64) *keyTable {
-	return &keyTable{seed: seed, keys: map[uint64]waitingKey{}, max: limit, shard: shard, shards: shards}
+	return &keyTable{seed: seed, keys: map[uint64]unmatchedKey{}, max: limit, shard: shard, shards: shards}
 }
 
 func (t *keyTable) hash(key []byte) (h uint64, ours bool) {
@@ -54,10 +57,10 @@ func (t *keyTable) hash(key []byte) (h uint64, ours bool) {
 	return h, h%t.shards == t.shard
 }
 
-func (t *keyTable) waiting() bool { return len(t.keys) > 0 }
+func (t *keyTable) hasUnmatched() bool { return len(t.keys) > 0 }
 
-// both notes a record that both sides have.
-func (t *keyTable) both(r *rec) {
+// addMatched handles a record that both clusters have, by removing its key from the table.
+func (t *keyTable) addMatched(r *decodedRecord) {
 	if len(t.keys) == 0 {
 		return
 	}
@@ -66,9 +69,10 @@ func (t *keyTable) both(r *rec) {
 	}
 }
 
-// oneSided notes a record that only one side has. It accepts records without a key, because every cleaner drops them.
-func (t *keyTable) oneSided(s side, r *rec) error {
-	t.count++
+// addOneSided handles a record that only the cluster s has, by storing its key in the table. A record without a key is not a difference,
+// because log cleaners always drop such records.
+func (t *keyTable) addOneSided(s side, r *decodedRecord) error {
+	t.oneSidedCount++
 	if r.view.Key == nil {
 		return nil
 	}
@@ -79,6 +83,6 @@ func (t *keyTable) oneSided(s side, r *rec) error {
 	if _, known := t.keys[h]; !known && len(t.keys) >= t.max {
 		return errTooManyKeys
 	}
-	t.keys[h] = waitingKey{offset: r.offset, timestamp: r.time, side: s, tombstone: r.view.Value == nil}
+	t.keys[h] = unmatchedKey{offset: r.offset, timestamp: r.time, side: s, tombstone: r.view.Value == nil}
 	return nil
 }

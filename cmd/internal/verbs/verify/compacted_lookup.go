@@ -7,25 +7,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
-// settle takes the keys whose newest record is on one side only, and looks them up on the other side. It returns the
-// first difference that remains.
-func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error) {
-	if !t.waiting() {
+// resolveUnmatched takes the keys whose newest record is on only one cluster, and looks them up on the other cluster. It returns the first
+// difference that compaction and retention don't explain.
+func (p *partitionJob) resolveUnmatched(ctx context.Context, t *keyTable) (*Difference, error) {
+	if !t.hasUnmatched() {
 		return nil, nil
 	}
-	var first *waitingKey
+	var first *unmatchedKey
 	for _, lacking := range []side{onSource, onDestination} {
-		left, err := p.lookUp(ctx, t, lacking)
+		unexplained, err := p.findUnexplained(ctx, t, lacking)
 		if err != nil {
 			return nil, err
 		}
-		for _, w := range left {
+		for _, w := range unexplained {
 			if first == nil || w.offset < first.offset {
 				still, err := p.recordAt(ctx, w.side, w.offset)
 				if err != nil {
 					return nil, err
 				}
-				if still != nil { // otherwise this side's cleaner has removed it too
+				if still != nil { // otherwise this cluster's log cleaner has now removed the record too
 					first = &w
 				}
 			}
@@ -40,7 +40,7 @@ func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error
 	}
 	d := &Difference{Kind: KindStale, Offset: first.offset}
 	what := "newest record"
-	where := p.side(first.side.other()).c.what
+	where := p.side(first.side.other()).c.role
 	if first.tombstone {
 		what = "tombstone"
 	}
@@ -53,16 +53,17 @@ func (p *partition) settle(ctx context.Context, t *keyTable) (*Difference, error
 	return d, nil
 }
 
-// lookUp re-reads one side and returns the keys whose newest record it lacks without a valid reason.
-func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]waitingKey, error) {
+// findUnexplained reads the partition again on the cluster lacking. It returns the keys whose newest record is missing on that cluster,
+// although neither compaction nor retention explains it.
+func (p *partitionJob) findUnexplained(ctx context.Context, t *keyTable, lacking side) ([]unmatchedKey, error) {
 	type seen struct {
-		waitingKey
-		older bool // an older record of the key is here
+		unmatchedKey
+		older bool // this cluster has an older record with the key
 	}
 	wanted := map[uint64]*seen{}
 	for h, w := range t.keys {
 		if w.side != lacking {
-			wanted[h] = &seen{waitingKey: w}
+			wanted[h] = &seen{unmatchedKey: w}
 		}
 	}
 	if len(wanted) == 0 {
@@ -71,13 +72,13 @@ func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]wa
 	s := p.side(lacking)
 	start, err := s.c.offset(ctx, p.at, logread.Start)
 	if err != nil {
-		return nil, fmt.Errorf("start of the %s: %w", s.c.what, err)
+		return nil, fmt.Errorf("start of the %s: %w", s.c.role, err)
 	}
 	end, err := s.c.offset(ctx, p.at, logread.Stable)
 	if err != nil {
-		return nil, fmt.Errorf("end of the %s: %w", s.c.what, err)
+		return nil, fmt.Errorf("end of the %s: %w", s.c.role, err)
 	}
-	err = p.eachRecord(ctx, s.c, start, end, func(r *rec) bool {
+	err = p.eachRecord(ctx, s.c, start, end, func(r *decodedRecord) bool {
 		if r.view.Key == nil {
 			return true
 		}
@@ -95,25 +96,25 @@ func (p *partition) lookUp(ctx context.Context, t *keyTable, lacking side) ([]wa
 	if err != nil {
 		return nil, err
 	}
-	var left []waitingKey
+	var unexplained []unmatchedKey
 	for _, w := range wanted {
 		switch {
-		case w.tombstone && !w.older: // the records that it deleted are gone too
-		case w.offset < start && (lacking == onSource || p.dueOnSource(w.timestamp)):
+		case w.tombstone && !w.older: // the tombstone is gone, and so are the records that it deleted
+		case w.offset < start && (lacking == onSource || p.deletableOnSource(w.timestamp)):
 		default:
-			left = append(left, w.waitingKey)
+			unexplained = append(unexplained, w.unmatchedKey)
 		}
 	}
-	return left, nil
+	return unexplained, nil
 }
 
-// eachRecord calls f for one side's records in [from, to), until f returns false.
-func (p *partition) eachRecord(ctx context.Context, c *cluster, from, to int64, f func(*rec) bool) error {
+// eachRecord calls f for each of the partition's records in [from, to) on one cluster, until f returns false.
+func (p *partitionJob) eachRecord(ctx context.Context, c *cluster, from, to int64, f func(*decodedRecord) bool) error {
 	in := c.stream(p.at, from, to)
 	defer in.close()
-	w := newWalker(in, from, to)
+	w := newRecordIterator(in, from, to)
 	for {
-		r, err := w.record(ctx)
+		r, err := w.peek(ctx)
 		if err != nil || r == nil || !f(r) {
 			return err
 		}
@@ -122,9 +123,9 @@ func (p *partition) eachRecord(ctx context.Context, c *cluster, from, to int64, 
 }
 
 // recordAt returns the record at an offset, or nil.
-func (p *partition) recordAt(ctx context.Context, s side, offset int64) (found *Record, err error) {
-	err = p.eachRecord(ctx, p.side(s).c, offset, offset+1, func(r *rec) bool {
-		found = r.report(nil)
+func (p *partitionJob) recordAt(ctx context.Context, s side, offset int64) (found *Record, err error) {
+	err = p.eachRecord(ctx, p.side(s).c, offset, offset+1, func(r *decodedRecord) bool {
+		found = r.toRecord(nil)
 		return false
 	})
 	return found, err

@@ -69,7 +69,7 @@ func (l *log) next(context.Context) (protocol.Batch, error) {
 	if l.moved > 0 {
 		m := l.moved
 		l.moved = 0
-		return nil, &movedError{m}
+		return nil, &startMovedError{m}
 	}
 	for len(l.batches) > 0 {
 		b := l.batches[0]
@@ -88,7 +88,7 @@ const endless = 1 << 40
 
 func compareLogs(t *testing.T, src, dst *log, keys *keyTable) (*comparison, *Difference) {
 	t.Helper()
-	c := &comparison{src: newWalker(src, 0, endless), dst: newWalker(dst, 0, endless), keys: keys}
+	c := &comparison{src: newRecordIterator(src, 0, endless), dst: newRecordIterator(dst, 0, endless), keys: keys}
 	d, err := c.run(t.Context())
 	require.NoError(t, err)
 	return c, d
@@ -166,7 +166,7 @@ func TestCompactedKeys(t *testing.T) {
 	for _, x := range []struct {
 		name     string
 		src, dst *log
-		waiting  []waitingKey
+		waiting  []unmatchedKey
 		oneSided int64
 	}{
 		{
@@ -179,17 +179,17 @@ func TestCompactedKeys(t *testing.T) {
 		},
 		{
 			"newest missing", logOf(batchOf(1, one{0, "k", "1"}), batchOf(1, one{1, "k", "2"})), logOf(batchOf(1, one{0, "k", "1"})),
-			[]waitingKey{{offset: 1, side: onSource}},
+			[]unmatchedKey{{offset: 1, side: onSource}},
 			1,
 		},
 		{
-			"tombstone aged out", logOf(), logOf(batchOf(1, one{3, "k", "null"})), []waitingKey{
+			"tombstone aged out", logOf(), logOf(batchOf(1, one{3, "k", "null"})), []unmatchedKey{
 				{offset: 3, side: onDestination, tombstone: true},
 			}, 1,
 		},
 		{
 			"both lack the other's", logOf(batchOf(1, one{0, "k", "1"})), logOf(batchOf(1, one{1, "k", "2"})),
-			[]waitingKey{{offset: 1, side: onDestination}},
+			[]unmatchedKey{{offset: 1, side: onDestination}},
 			2,
 		},
 		{"without key", logOf(batchOf(1, one{0, "null", "1"})), logOf(), nil, 1},
@@ -198,18 +198,18 @@ func TestCompactedKeys(t *testing.T) {
 			keys := newKeyTable(maphash.MakeSeed(), 10, 0, 1)
 			_, d := compareLogs(t, x.src, x.dst, keys)
 			require.Nil(t, d)
-			var got []waitingKey
+			var got []unmatchedKey
 			for _, w := range keys.keys {
 				got = append(got, w)
 			}
 			require.Equal(t, x.waiting, got)
-			require.Equal(t, x.oneSided, keys.count)
+			require.Equal(t, x.oneSided, keys.oneSidedCount)
 		})
 	}
 	keys := newKeyTable(maphash.MakeSeed(), 1, 0, 1)
 	c := &comparison{
-		src:  newWalker(logOf(batchOf(1, one{0, "a", "1"}, one{1, "b", "1"})), 0, endless),
-		dst:  newWalker(logOf(), 0, endless),
+		src:  newRecordIterator(logOf(batchOf(1, one{0, "a", "1"}, one{1, "b", "1"})), 0, endless),
+		dst:  newRecordIterator(logOf(), 0, endless),
 		keys: keys,
 	}
 	_, err := c.run(t.Context())

@@ -12,20 +12,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// Where overrides the destination's address and TLS settings. By default they come from the configuration's first
-// listener.
-type Where struct {
-	Bootstrap []string
-	TLS       bool // the first listener's otherwise
-	CAFile    string
-	CertFile  string
-	KeyFile   string
-	Name      string // in the certificate
+// Endpoint holds the address and TLS settings with which `lockstep verify` connects to the destination's proxy. If it has no address, the
+// settings are taken from a listener in the configuration.
+type Endpoint struct {
+	Bootstrap  []string
+	TLS        bool // also enabled if the listener from the configuration uses TLS
+	CAFile     string
+	CertFile   string
+	KeyFile    string
+	ServerName string // the name that the proxy's certificate must contain
 }
 
 // FromConfig returns the options for comparing the topics of a configured mirror. name may be "" if there is only one
 // mirror. The destination's client uses the configured credentials, which the proxy passes on.
-func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options, error) {
+func FromConfig(on network.Net, c *config.Config, name string, w Endpoint) (Options, error) {
 	m, err := mirrorOf(c, name)
 	if err != nil {
 		return Options{}, err
@@ -35,16 +35,16 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 		return Options{}, err
 	}
 	if len(w.Bootstrap) == 0 {
-		// Until its switch, a listener with cutover shows the source.
+		// Prefer a listener that is not a front, because a front leads to the source until the switch.
 		ordinary := slices.IndexFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
-		w.listener(&c.Listeners[max(ordinary, 0)])
+		w.useListener(&c.Listeners[max(ordinary, 0)])
 	}
 	sec, err := brokerlogin.NewSecurity("destination "+strings.Join(w.Bootstrap, ","), config.TLS{
 		Enabled:    w.TLS || w.CAFile != "" || w.CertFile != "",
 		CAFile:     w.CAFile,
 		CertFile:   w.CertFile,
 		KeyFile:    w.KeyFile,
-		ServerName: w.Name,
+		ServerName: w.ServerName,
 	}, c.Destination.SASL)
 	if err != nil {
 		return Options{}, fmt.Errorf("destination: %w", err)
@@ -62,10 +62,10 @@ func FromConfig(on network.Net, c *config.Config, name string, w Where) (Options
 	}, nil
 }
 
-// listener points w at l, as a client on this machine reaches it.
-func (w *Where) listener(l *config.Listener) {
+// useListener sets w to the address and TLS settings with which a client on this machine reaches the listener l.
+func (w *Endpoint) useListener(l *config.Listener) {
 	host, port, err := net.SplitHostPort(l.Address)
-	if err != nil { // the configuration has been checked
+	if err != nil { // the configuration has been validated
 		host = l.Address
 	}
 	ip := net.ParseIP(host)

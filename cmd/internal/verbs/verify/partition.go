@@ -14,39 +14,42 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// half is one side of a partition.
-type half struct {
+// partitionSide describes a compared partition on one of the two clusters. It holds the connection to the cluster, the partition's start
+// and end offsets, and the topic's cleanup settings.
+type partitionSide struct {
 	c          *cluster
-	start, end int64 // before the comparison
-	configs    configs
+	start, end int64 // the log start offset and the last stable offset, read before the comparison
+	configs    cleanupConfig
 }
 
-// partition holds the comparison of one partition.
-type partition struct {
-	at       partkey.Key
-	src, dst half
-	resume   *partState // nil: from the start
-	maxKeys  int
-	caughtUp bool
-	newest   int64
-	report   *PartitionReport
-	step     func(next int64, seen epochsSeen)
+// partitionJob is the task of comparing one partition between the source and the destination. It holds the partition's offsets on both
+// clusters, the progress and the report.
+type partitionJob struct {
+	at         partkey.Key
+	src, dst   partitionSide
+	resume     *partitionProgress // an earlier run's progress, or nil to compare from the start
+	maxKeys    int
+	caughtUp   bool
+	newest     int64
+	report     *PartitionReport
+	onProgress func(next int64, seen epochRanges)
 
-	// step uses these fields for the offset reached, the offset last reported, and the entry in the resume file.
-	reached, told int64
-	seen          epochsSeen
-	ids           partState
+	// The following fields track the progress. reached is the offset up to which the records are equal, and reported is the offset of the
+	// last progress report. epochs and resumeEntry are written to the resume file.
+	reached, reported int64
+	epochs            epochRanges
+	resumeEntry       partitionProgress
 }
 
-func (p *partition) side(s side) *half {
+func (p *partitionJob) side(s side) *partitionSide {
 	if s == onSource {
 		return &p.src
 	}
 	return &p.dst
 }
 
-// bounds sets the range of offsets to compare.
-func (p *partition) bounds() {
+// setRange sets the range of offsets to compare.
+func (p *partitionJob) setRange() {
 	r := p.report
 	r.SourceStart = p.src.start
 	r.DestinationStart = p.dst.start
@@ -68,10 +71,10 @@ func (p *partition) bounds() {
 	r.To = max(r.From, r.To)
 }
 
-// compare fills in the report.
-func (p *partition) compare(ctx context.Context) {
+// compare compares the partition, and stores the outcome in its report.
+func (p *partitionJob) compare(ctx context.Context) {
 	r := p.report
-	d, err := p.find(ctx)
+	d, err := p.findDifference(ctx)
 	switch {
 	case err != nil:
 		r.Outcome = Failed
@@ -86,112 +89,113 @@ func (p *partition) compare(ctx context.Context) {
 	}
 }
 
-func (p *partition) note(format string, args ...any) {
+func (p *partitionJob) addNote(format string, args ...any) {
 	p.report.Notes = append(p.report.Notes, fmt.Sprintf(format, args...))
 }
 
-func (p *partition) find(ctx context.Context) (*Difference, error) {
+func (p *partitionJob) findDifference(ctx context.Context) (*Difference, error) {
 	r := p.report
 	if r.Resumed {
-		same, err := p.uncut(ctx)
+		same, err := p.canResume(ctx)
 		if err != nil {
 			return nil, err
 		}
 		if !same {
-			p.note("a log was cut or replaced since the earlier run: compared from the start")
+			p.addNote("a log was cut or replaced since the earlier run: compared from the start")
 			p.resume = nil
 			r.Resumed = false
-			p.bounds()
+			p.setRange()
 		}
 	}
 	if !r.Compacted {
-		if d, err := p.starts(ctx); d != nil || err != nil {
+		if d, err := p.compareStarts(ctx); d != nil || err != nil {
 			return d, err
 		}
 	}
-	seen, d, err := p.records(ctx)
+	seen, d, err := p.compareRecords(ctx)
 	if d != nil || err != nil {
 		return d, err
 	}
 	r.Epochs = len(seen)
-	if d, err := p.epochChain(ctx, seen); d != nil || err != nil {
+	if d, err := p.checkEpochEnds(ctx, seen); d != nil || err != nil {
 		return d, err
 	}
-	return p.behind(ctx)
+	return p.compareEnds(ctx)
 }
 
-// starts compares where the logs begin. A destination that begins further on
-// differs, unless the source's retention gives up all records in between too.
-func (p *partition) starts(ctx context.Context) (*Difference, error) {
+// compareStarts compares the log start offsets. A higher start on the destination is a difference, unless the source's retention also
+// allows the deletion of all records between the two starts.
+func (p *partitionJob) compareStarts(ctx context.Context) (*Difference, error) {
 	if p.dst.start < p.src.start {
-		p.note("the destination still shows offsets %d to %d, which the source has deleted", p.dst.start, min(p.src.start, p.dst.end)-1)
+		p.addNote("the destination still shows offsets %d to %d, which the source has deleted", p.dst.start, min(p.src.start, p.dst.end)-1)
 		return nil, nil
 	}
 	var first *Record
 	var err error
-	due := int64(-1) // the first record that the source is about to delete
+	firstDeletable := int64(-1) // the first record that the source is about to delete
 	if p.dst.start > p.src.start {
-		err = p.eachRecord(ctx, p.src.c, p.src.start, min(p.dst.start, p.src.end), func(x *rec) bool {
-			if !p.dueOnSource(x.time) {
-				first = x.report(nil)
-			} else if due < 0 {
-				due = x.offset
+		err = p.eachRecord(ctx, p.src.c, p.src.start, min(p.dst.start, p.src.end), func(x *decodedRecord) bool {
+			if !p.deletableOnSource(x.time) {
+				first = x.toRecord(nil)
+			} else if firstDeletable < 0 {
+				firstDeletable = x.offset
 			}
 			return first == nil
 		})
 	}
-	var moved *movedError
+	var moved *startMovedError
 	switch {
-	case errors.As(err, &moved): // the source has just deleted some of them
+	case errors.As(err, &moved): // the source has just deleted some of these records
 		start, err := p.src.c.offset(ctx, p.at, logread.Start)
 		if err != nil || start <= p.src.start {
 			return nil, errors.Join(err, moved)
 		}
 		p.src.start = start
-		return p.starts(ctx)
+		return p.compareStarts(ctx)
 	case err != nil:
 		return nil, err
 	case first != nil:
 		detail := fmt.Sprintf("the destination's log begins at offset %d: it lacks offsets %d to %d, which the source still keeps",
 			p.dst.start, first.Offset, min(p.dst.start, p.src.end)-1)
-		// If the destination's retention.ms or retention.bytes can explain the gap, the operator is pointed to them.
+		// If the destination's retention.ms or retention.bytes can explain the missing records, mention these settings.
 		if x := p.dst.configs; x.mayHaveDeleted(first.Timestamp) {
 			detail += fmt.Sprintf("; its retention has deleted them (retention.ms=%d, retention.bytes=%d)", x.retentionMS, x.retentionBytes)
 		}
 		return &Difference{Kind: KindStart, Offset: first.Offset, Source: first, Detail: detail}, nil
-	case due >= 0:
-		p.note("the destination has deleted offsets %d to %d; the source still has them, but they are past its retention too",
-			due, p.dst.start-1)
+	case firstDeletable >= 0:
+		p.addNote("the destination has deleted offsets %d to %d; the source still has them, but they are past its retention too",
+			firstDeletable, p.dst.start-1)
 	}
 	return nil, nil
 }
 
-// records compares [From, To). It reads a compacted partition several times if its keys don't fit into memory.
-func (p *partition) records(ctx context.Context) (epochsSeen, *Difference, error) {
+// compareRecords compares the records in the report's range [From, To). It reads a compacted partition several times if its keys don't fit
+// into memory.
+func (p *partitionJob) compareRecords(ctx context.Context) (epochRanges, *Difference, error) {
 	if !p.report.Compacted {
-		return p.walk(ctx, nil)
+		return p.comparePass(ctx, nil)
 	}
 	for shards := uint64(1); ; shards *= 4 {
-		seen, d, err := p.walkShards(ctx, shards)
+		seen, d, err := p.compareShards(ctx, shards)
 		if !errors.Is(err, errTooManyKeys) {
 			if shards > 1 {
-				p.note("read %d times, for its keys", shards)
+				p.addNote("read %d times, for its keys", shards)
 			}
 			return seen, d, err
 		}
 	}
 }
 
-func (p *partition) walkShards(ctx context.Context, shards uint64) (seen epochsSeen, d *Difference, err error) {
+func (p *partitionJob) compareShards(ctx context.Context, shards uint64) (seen epochRanges, d *Difference, err error) {
 	seed := maphash.MakeSeed()
 	for shard := range shards {
 		keys := newKeyTable(seed, p.maxKeys, shard, shards)
-		seen, d, err = p.walk(ctx, keys)
+		seen, d, err = p.comparePass(ctx, keys)
 		if d != nil || err != nil {
 			return seen, d, err
 		}
-		p.report.OneSided = keys.count
-		d, err = p.settle(ctx, keys)
+		p.report.OneSided = keys.oneSidedCount
+		d, err = p.resolveUnmatched(ctx, keys)
 		if d != nil || err != nil {
 			return seen, d, err
 		}
@@ -199,11 +203,12 @@ func (p *partition) walkShards(ctx context.Context, shards uint64) (seen epochsS
 	return seen, nil, nil
 }
 
-// walk reads both sides once.
-func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Difference, error) {
+// comparePass reads the partition once from both clusters, and compares the records.
+func (p *partitionJob) comparePass(ctx context.Context, keys *keyTable) (epochRanges, *Difference, error) {
 	r := p.report
 	srcFrom, dstFrom := r.From, r.From
-	if keys != nil && p.newest == 0 { // records that one side has deleted are judged by key
+	if keys != nil && p.newest == 0 {
+		// Read each log from its own start, so that records which one cluster has deleted are checked by their keys.
 		srcFrom, dstFrom = p.src.start, p.dst.start
 	}
 	src := p.src.c.stream(p.at, srcFrom, min(r.To, p.src.end))
@@ -211,28 +216,29 @@ func (p *partition) walk(ctx context.Context, keys *keyTable) (epochsSeen, *Diff
 	dst := p.dst.c.stream(p.at, dstFrom, min(r.To, p.dst.end))
 	defer dst.close()
 	c := &comparison{
-		src: newWalker(src, srcFrom, min(r.To, p.src.end)),
-		dst: newWalker(dst, dstFrom, min(r.To, p.dst.end)), keys: keys,
+		src: newRecordIterator(src, srcFrom, min(r.To, p.src.end)),
+		dst: newRecordIterator(dst, dstFrom, min(r.To, p.dst.end)), keys: keys,
 	}
 	if r.Resumed {
 		c.epochs = append(c.epochs, p.resume.Epochs...)
 	}
-	c.step = func(next int64) { p.step(next, c.epochs) }
+	c.onProgress = func(next int64) { p.onProgress(next, c.epochs) }
 	d, err := c.run(ctx)
 	r.Records = c.records
 	r.ByBatch = c.byBatch
 	r.ByRecord = c.byRecord
-	r.DestinationAborted = dst.dropped
+	r.DestinationAborted = dst.abortedBatches
 	if c.skippedTo > 0 {
-		p.note("a log's start moved to %d while it was read: what lies below was not compared to its end", c.skippedTo)
+		p.addNote("a log's start moved to %d while it was read: what lies below was not compared to its end", c.skippedTo)
 	}
 	return c.epochs, d, err
 }
 
-// behind looks for records that only the destination has at its end. The
-// destination's end was read first, so the source must have all of them.
-func (p *partition) behind(ctx context.Context) (*Difference, error) {
-	if p.dst.end > p.src.end && p.caughtUp { // the source's end was read first, so it may be stale
+// compareEnds looks for records that the destination has beyond the source's last stable offset. The destination's end offset was read
+// before the source's, so any such record is a difference.
+func (p *partitionJob) compareEnds(ctx context.Context) (*Difference, error) {
+	if p.dst.end > p.src.end && p.caughtUp {
+		// With CaughtUp, the source's end offset was read first instead, so it may be out of date.
 		end, err := p.src.c.offset(ctx, p.at, logread.Stable)
 		if err != nil {
 			return nil, fmt.Errorf("end of the source: %w", err)
@@ -241,14 +247,14 @@ func (p *partition) behind(ctx context.Context) (*Difference, error) {
 	}
 	if p.dst.end <= p.src.end {
 		if n := p.report.SourceEnd - p.report.To; n > 0 {
-			p.note("the source has %s: not compared", plural.Of(n, "more offset"))
+			p.addNote("the source has %s: not compared", plural.Of(n, "more offset"))
 		}
 		return nil, nil
 	}
 	var d *Difference
-	err := p.eachRecord(ctx, p.dst.c, max(p.src.end, p.report.From), p.dst.end, func(x *rec) bool {
+	err := p.eachRecord(ctx, p.dst.c, max(p.src.end, p.report.From), p.dst.end, func(x *decodedRecord) bool {
 		d = &Difference{
-			Kind: KindExtra, Offset: x.offset, Destination: x.report(nil),
+			Kind: KindExtra, Offset: x.offset, Destination: x.toRecord(nil),
 			Detail: fmt.Sprintf("the source's last stable offset is %d", p.src.end),
 		}
 		return false
@@ -256,37 +262,38 @@ func (p *partition) behind(ctx context.Context) (*Difference, error) {
 	return d, err
 }
 
-// epochChain asks both sides for the end of every epoch seen. Each answer must lie between that epoch's last record and
-// the next epoch's first. Within that range the sides may differ, because of markers and compacted batches.
-func (p *partition) epochChain(ctx context.Context, seen epochsSeen) (*Difference, error) {
+// checkEpochEnds sends both clusters an OffsetForLeaderEpoch request for every leader epoch of the compared records. Each returned end
+// offset must lie between that epoch's last record and the next epoch's first record. Within that range the clusters may differ, because of
+// transaction markers and compacted batches.
+func (p *partitionJob) checkEpochEnds(ctx context.Context, seen epochRanges) (*Difference, error) {
 	for _, s := range []side{onSource, onDestination} {
 		h := p.side(s)
 		for i, e := range seen {
 			gotEpoch, end, err := h.c.endOfEpoch(ctx, p.at, e.Epoch)
 			switch {
 			case errors.Is(err, kerr.UnsupportedVersion), errors.Is(err, kerr.TopicAuthorizationFailed):
-				p.note("the leader epochs can't be compared: %s: %v", h.c.what, err)
+				p.addNote("the leader epochs can't be compared: %s: %v", h.c.role, err)
 				return nil, nil
 			case err != nil:
-				return nil, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.what, err)
+				return nil, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.role, err)
 			case gotEpoch == e.Epoch && end >= e.End:
 				// e is an epoch of the compared records, which lie in [e.First, e.End). gotEpoch and end are the broker's
 				// response. If they don't fit the records, a consumer that validates its position could see a truncation that
 				// never happened.
 				if last := i+1 == len(seen); last || end <= seen[i+1].First {
-					continue // The epoch ends after its last record, and not beyond the next epoch's first.
+					continue // The epoch ends after its last record, and not beyond the next epoch's first record.
 				}
 			}
 			start, err := h.c.offset(ctx, p.at, logread.Start)
 			if err != nil {
-				return nil, fmt.Errorf("start of the %s: %w", h.c.what, err)
+				return nil, fmt.Errorf("start of the %s: %w", h.c.role, err)
 			}
 			if start > e.First {
-				continue // retention took the epoch's beginning meanwhile
+				continue // retention has deleted the epoch's first records in the meantime
 			}
-			d := &Difference{Kind: KindEpochChain, Offset: e.First}
+			d := &Difference{Kind: KindEpochHistory, Offset: e.First}
 			d.Detail = fmt.Sprintf("epoch %d has the records %d to %d; OffsetForLeaderEpoch answers (epoch %d, end %d) on the %s",
-				e.Epoch, e.First, e.End-1, gotEpoch, end, h.c.what)
+				e.Epoch, e.First, e.End-1, gotEpoch, end, h.c.role)
 			if i+1 < len(seen) {
 				d.Detail += fmt.Sprintf(", and epoch %d begins with %d", seen[i+1].Epoch, seen[i+1].First)
 			}
@@ -316,9 +323,9 @@ func (c *cluster) endOfEpoch(ctx context.Context, at partkey.Key, epoch int32) (
 	return gotEpoch, end, err
 }
 
-// uncut reports whether both sides still have the records that an earlier run compared. It asks by leader epoch, as a
-// follower does.
-func (p *partition) uncut(ctx context.Context) (bool, error) {
+// canResume reports whether both clusters still have the records that an earlier run compared. It detects a truncation with
+// OffsetForLeaderEpoch, as a follower does.
+func (p *partitionJob) canResume(ctx context.Context) (bool, error) {
 	n := len(p.resume.Epochs)
 	if n == 0 {
 		return false, nil
@@ -331,7 +338,7 @@ func (p *partition) uncut(ctx context.Context) (bool, error) {
 		case errors.Is(err, kerr.UnsupportedVersion), errors.Is(err, kerr.TopicAuthorizationFailed):
 			return true, nil
 		case err != nil:
-			return false, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.what, err)
+			return false, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.role, err)
 		case e != last.Epoch || end < last.End:
 			return false, nil
 		}

@@ -11,25 +11,27 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Record is a record as it is reported.
+// Record is a Kafka record in the form in which `lockstep verify` shows it in the report of a difference. Its key, value and headers are
+// shortened to excerpts.
 type Record struct {
 	Offset        int64    `json:"offset"`
 	Epoch         int32    `json:"epoch"`
-	Timestamp     int64    `json:"timestamp"` // ms
+	Timestamp     int64    `json:"timestamp"` // in milliseconds
 	LogAppendTime bool     `json:"log_append_time,omitempty"`
-	Key           Bytes    `json:"key"`
-	Value         Bytes    `json:"value"`
+	Key           Excerpt  `json:"key"`
+	Value         Excerpt  `json:"value"`
 	Headers       []Header `json:"headers"`
 }
 
-// Header is one of a record's headers.
+// Header is one of a Kafka record's headers in the report of a difference. Its key and value are shortened to excerpts.
 type Header struct {
-	Key   Bytes `json:"key"`
-	Value Bytes `json:"value"`
+	Key   Excerpt `json:"key"`
+	Value Excerpt `json:"value"`
 }
 
-// Bytes is an excerpt of a byte string. Hex and Text show up to shownBytes bytes, starting at At.
-type Bytes struct {
+// Excerpt is a short part of a record's key, value or header, for display in the report of a difference. Hex and Text show up to shownBytes
+// bytes, starting at the position At.
+type Excerpt struct {
 	Null bool   `json:"null,omitempty"`
 	Size int    `json:"size"`
 	At   int    `json:"at,omitempty"`
@@ -38,14 +40,14 @@ type Bytes struct {
 }
 
 const (
-	shownBytes   = 48 // of each byte string
-	shownBefore  = 16 // of them before the first difference
+	shownBytes   = 48 // the maximum length of an excerpt
+	shownBefore  = 16 // how many bytes before the first difference an excerpt includes
 	shownHeaders = 20
 )
 
-// excerpt shows b around its first difference from other.
-func excerpt(b, other []byte) Bytes {
-	e := Bytes{Null: b == nil, Size: len(b)}
+// excerpt returns the part of b around its first difference from other.
+func excerpt(b, other []byte) Excerpt {
+	e := Excerpt{Null: b == nil, Size: len(b)}
 	same := 0
 	for same < len(b) && same < len(other) && b[same] == other[same] {
 		same++
@@ -65,7 +67,7 @@ func excerpt(b, other []byte) Bytes {
 }
 
 // String formats the excerpt for a person.
-func (b Bytes) String() string {
+func (b Excerpt) String() string {
 	switch {
 	case b.Null:
 		return "null"
@@ -92,7 +94,7 @@ func (r *Record) String() string {
 		kind = "LogAppendTime"
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "offset %d, leader epoch %d, timestamp %d (%s, %s)", r.Offset, r.Epoch, r.Timestamp, when(r.Timestamp), kind)
+	fmt.Fprintf(&b, "offset %d, leader epoch %d, timestamp %d (%s, %s)", r.Offset, r.Epoch, r.Timestamp, formatTimestamp(r.Timestamp), kind)
 	fmt.Fprintf(&b, "\n    key     %s\n    value   %s", r.Key, r.Value)
 	for i, h := range r.Headers {
 		if i == shownHeaders {
@@ -104,7 +106,7 @@ func (r *Record) String() string {
 	return b.String()
 }
 
-func when(ms int64) string {
+func formatTimestamp(ms int64) string {
 	const year10000 = 253402300800000
 	if ms < 0 || ms >= year10000 {
 		return "no date"
@@ -112,8 +114,9 @@ func when(ms int64) string {
 	return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
-// rec is a record under comparison. It is valid until the walker leaves its batch.
-type rec struct {
+// decodedRecord is a Kafka record that was decoded from a fetched batch, to be compared with the other cluster's record. It is valid only
+// until the iterator moves on to the next batch.
+type decodedRecord struct {
 	offset    int64
 	epoch     int32
 	time      int64
@@ -121,8 +124,8 @@ type rec struct {
 	view      protocol.RecordView
 }
 
-// report converts r for a Difference, with excerpts around the bytes that differ from o. o may be nil.
-func (r *rec) report(o *rec) *Record {
+// toRecord converts r for use in a Difference, with excerpts around the first bytes that differ from o. o may be nil.
+func (r *decodedRecord) toRecord(o *decodedRecord) *Record {
 	if r == nil {
 		return nil
 	}
@@ -141,8 +144,9 @@ func (r *rec) report(o *rec) *Record {
 	return out
 }
 
-// differs describes the first difference between two records of the same offset.
-func (r *rec) differs(o *rec) (Kind, string) {
+// firstDifference describes the first difference between two records with the same offset. It returns empty values if the records are
+// equal.
+func (r *decodedRecord) firstDifference(o *decodedRecord) (Kind, string) {
 	switch {
 	case r.epoch != o.epoch:
 		return KindEpoch, fmt.Sprintf("%d on the source, %d on the destination", r.epoch, o.epoch)
@@ -151,9 +155,9 @@ func (r *rec) differs(o *rec) (Kind, string) {
 	case r.logAppend != o.logAppend:
 		return KindTimestamp, "the timestamp types differ"
 	case !sameBytes(r.view.Key, o.view.Key):
-		return KindKey, firstByte(r.view.Key, o.view.Key)
+		return KindKey, describeByteDifference(r.view.Key, o.view.Key)
 	case !sameBytes(r.view.Value, o.view.Value):
-		return KindValue, firstByte(r.view.Value, o.view.Value)
+		return KindValue, describeByteDifference(r.view.Value, o.view.Value)
 	case r.view.NumHeaders != o.view.NumHeaders:
 		return KindHeaders, fmt.Sprintf("%d on the source, %d on the destination", r.view.NumHeaders, o.view.NumHeaders)
 	case !bytes.Equal(r.view.Headers, o.view.Headers) && !sameHeaders(&r.view, &o.view):
@@ -164,8 +168,8 @@ func (r *rec) differs(o *rec) (Kind, string) {
 
 func sameBytes(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// sameHeaders compares headers whose lengths may be encoded in more bytes than
-// needed.
+// sameHeaders compares two records' headers by their decoded keys and values. Equal headers can have different bytes, because a length may
+// be encoded in more bytes than necessary.
 func sameHeaders(a, b *protocol.RecordView) bool {
 	list := func(r *protocol.RecordView) (out [][2][]byte) {
 		_ = r.EachHeader(func(k, v []byte) bool {
@@ -187,7 +191,7 @@ func sameHeaders(a, b *protocol.RecordView) bool {
 	return true
 }
 
-func firstByte(s, d []byte) string {
+func describeByteDifference(s, d []byte) string {
 	switch {
 	case s == nil || d == nil:
 		return "null on one side"

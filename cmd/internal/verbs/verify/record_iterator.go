@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// stream is a partition of one side, batch by batch.
-type stream interface {
+// batchStream reads a partition from one cluster, batch by batch, so that it can be compared with the other cluster.
+type batchStream interface {
 	// next returns the next batch whose records a consumer would see, without the producer's header fields. It returns
 	// io.EOF at the end.
 	next(ctx context.Context) (protocol.Batch, error)
@@ -19,32 +19,34 @@ type stream interface {
 	close()
 }
 
-// movedError means that retention or DeleteRecords has moved the log's start past the position.
-type movedError struct{ start int64 }
+// startMovedError means that retention or DeleteRecords has moved a partition's log start offset past the offset that was being read. It
+// holds the new start offset, from which the comparison can continue.
+type startMovedError struct{ start int64 }
 
-func (e *movedError) Error() string { return fmt.Sprintf("the log begins at %d now", e.start) }
+func (e *startMovedError) Error() string { return fmt.Sprintf("the log begins at %d now", e.start) }
 
-// walker iterates over one side's records in [from, to), by whole batches where possible.
-type walker struct {
-	in       stream
+// recordIterator iterates over a partition's records on one cluster, within a range of offsets. It decodes a batch only when necessary, so
+// that equal batches can be compared as a whole.
+type recordIterator struct {
+	in       batchStream
 	from, to int64
 	rc       *protocol.Recoder
-	epoch    int32 // of the last batch
+	epoch    int32 // the leader epoch of the most recent batch
 
-	batch   protocol.Batch // nil: ask for the next one
+	batch   protocol.Batch // the current batch, or nil if the next batch must be loaded
 	end     bool
 	decoded bool
-	recs    []rec // of batch, in [from, to)
-	at      int   // the next of them
+	recs    []decodedRecord // the current batch's records that lie in [from, to)
+	at      int             // the index of the next record in recs
 }
 
-func newWalker(in stream, from, to int64) *walker {
-	return &walker{in: in, from: from, to: to, rc: protocol.NewRecoder(protocol.DefaultMaxOut), epoch: -1}
+func newRecordIterator(in batchStream, from, to int64) *recordIterator {
+	return &recordIterator{in: in, from: from, to: to, rc: protocol.NewRecoder(protocol.DefaultMaxOut), epoch: -1}
 }
 
-// fill sets batch to the batch with the next record, or to nil at the end. It decodes a batch at once if that reaches
-// outside [from, to).
-func (w *walker) fill(ctx context.Context) error {
+// loadBatch sets w.batch to the batch with the next record, or to nil at the end. If the batch extends outside [from, to), loadBatch
+// decodes it at once.
+func (w *recordIterator) loadBatch(ctx context.Context) error {
 	for w.batch == nil && !w.end {
 		b, err := w.in.next(ctx)
 		switch {
@@ -61,7 +63,7 @@ func (w *walker) fill(ctx context.Context) error {
 		}
 		if e := b.PartitionLeaderEpoch(); e >= 0 {
 			w.epoch = e
-		} else { // written before brokers knew leader epochs
+		} else { // the batch was written before Kafka had leader epochs
 			w.epoch = max(w.epoch, 0)
 		}
 		w.batch = b
@@ -79,7 +81,7 @@ func (w *walker) fill(ctx context.Context) error {
 	return nil
 }
 
-// corruptError means that a batch can't be decoded.
+// corruptError means that a fetched batch has a wrong CRC or can't be decoded. The comparison reports such a batch as a difference.
 type corruptError struct {
 	base int64
 	err  error
@@ -88,7 +90,7 @@ type corruptError struct {
 func (e *corruptError) Error() string { return fmt.Sprintf("batch at offset %d: %v", e.base, e.err) }
 func (e *corruptError) Unwrap() error { return e.err }
 
-func (w *walker) decode() error {
+func (w *recordIterator) decode() error {
 	if w.decoded {
 		return nil
 	}
@@ -100,7 +102,7 @@ func (w *walker) decode() error {
 	err := w.rc.Records(b, func(v protocol.RecordView) bool {
 		o := b.BaseOffset() + int64(v.OffsetDelta)
 		if o >= w.from && o < w.to {
-			w.recs = append(w.recs, rec{offset: o, epoch: w.epoch, time: b.Timestamp(v), logAppend: b.LogAppendTime(), view: v})
+			w.recs = append(w.recs, decodedRecord{offset: o, epoch: w.epoch, time: b.Timestamp(v), logAppend: b.LogAppendTime(), view: v})
 		}
 		return true
 	})
@@ -111,13 +113,13 @@ func (w *walker) decode() error {
 	return nil
 }
 
-// whole reports whether the walker has a batch that it has not decoded yet.
-func (w *walker) whole() bool { return w.batch != nil && !w.decoded }
+// hasUndecodedBatch reports whether the iterator has a current batch that it has not decoded yet.
+func (w *recordIterator) hasUndecodedBatch() bool { return w.batch != nil && !w.decoded }
 
-// record returns the next record, or nil at the end.
-func (w *walker) record(ctx context.Context) (*rec, error) {
+// peek returns the next record without advancing past it. It returns nil at the end.
+func (w *recordIterator) peek(ctx context.Context) (*decodedRecord, error) {
 	for {
-		if err := w.fill(ctx); err != nil || w.batch == nil {
+		if err := w.loadBatch(ctx); err != nil || w.batch == nil {
 			return nil, err
 		}
 		if err := w.decode(); err != nil {
@@ -130,11 +132,11 @@ func (w *walker) record(ctx context.Context) (*rec, error) {
 	}
 }
 
-// drop goes past the whole batch.
-func (w *walker) drop() { w.batch = nil }
+// popBatch advances past the whole current batch.
+func (w *recordIterator) popBatch() { w.batch = nil }
 
-// pop goes past the next record.
-func (w *walker) pop() {
+// pop advances past the next record.
+func (w *recordIterator) pop() {
 	w.at++
 	if w.at == len(w.recs) {
 		w.batch = nil
@@ -142,7 +144,7 @@ func (w *walker) pop() {
 }
 
 // skip skips the records below an offset.
-func (w *walker) skip(offset int64) {
+func (w *recordIterator) skip(offset int64) {
 	if offset <= w.from {
 		return
 	}
@@ -158,9 +160,9 @@ func (w *walker) skip(offset int64) {
 	}
 	if !w.decoded {
 		if w.batch.BaseOffset() < offset {
-			// The batch now reaches below from, so decode it as fill would.
+			// The batch now begins below w.from, so decode it as loadBatch would.
 			if err := w.decode(); err != nil {
-				return // the next use of the batch meets it again
+				return // the next use of the batch returns the same error
 			}
 		}
 		return

@@ -13,20 +13,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// state is the file of Options.Resume.
-type state struct {
-	Version     int                   `json:"version"`
-	Source      string                `json:"source_cluster"`
-	Destination string                `json:"destination_cluster"`
-	Partitions  map[string]*partState `json:"partitions"` // by topic/partition
+// resumeState is the JSON content of the file in which `lockstep verify` saves its progress, so that a later run can continue from there.
+type resumeState struct {
+	Version     int                           `json:"version"`
+	Source      string                        `json:"source_cluster"`
+	Destination string                        `json:"destination_cluster"`
+	Partitions  map[string]*partitionProgress `json:"partitions"` // keyed by topic and partition
 }
 
-// partState records how much of a partition was found equal.
-type partState struct {
-	SourceTopic      string     `json:"source_topic_id"`
-	DestinationTopic string     `json:"destination_topic_id"`
-	Next             int64      `json:"next"` // all below was compared
-	Epochs           epochsSeen `json:"epochs"`
+// partitionProgress says up to which offset a partition was found equal on both clusters. It is saved in a file, so that a later run of
+// `lockstep verify` can continue from that offset.
+type partitionProgress struct {
+	SourceTopic      string      `json:"source_topic_id"`
+	DestinationTopic string      `json:"destination_topic_id"`
+	Next             int64       `json:"next"` // all offsets below Next were compared
+	Epochs           epochRanges `json:"epochs"`
 }
 
 const (
@@ -34,23 +35,24 @@ const (
 	saveEvery    = 5 * time.Second
 )
 
-// keeper writes the resume file. A nil keeper does nothing.
-type keeper struct {
+// resumeFile keeps the progress of a `lockstep verify` run, and saves it to a file periodically so that a later run can continue. A nil
+// resumeFile does nothing.
+type resumeFile struct {
 	path string
 
 	mu    sync.Mutex
-	state state
+	state resumeState
 	saved time.Time
-	err   error // of the last save
+	err   error // the error of the last save
 }
 
-// openState reads the file, or begins one.
-func openState(path, source, destination string) (*keeper, error) {
+// openResumeFile reads the resume file, or creates it if it doesn't exist. It returns nil if path is empty.
+func openResumeFile(path, source, destination string) (*resumeFile, error) {
 	if path == "" {
 		return nil, nil
 	}
-	k := &keeper{path: path, saved: time.Now()}
-	k.state = state{Version: stateVersion, Source: source, Destination: destination, Partitions: map[string]*partState{}}
+	k := &resumeFile{path: path, saved: time.Now()}
+	k.state = resumeState{Version: stateVersion, Source: source, Destination: destination, Partitions: map[string]*partitionProgress{}}
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return k, k.save() // report an unwritable path now, not after hours
@@ -58,7 +60,7 @@ func openState(path, source, destination string) (*keeper, error) {
 	if err != nil {
 		return nil, fmt.Errorf("resume file: %w", err)
 	}
-	var was state
+	var was resumeState
 	if err := json.Unmarshal(b, &was); err != nil {
 		return nil, fmt.Errorf("resume file %s is not one of lockstep verify: name another one, or remove it: %w", path, err)
 	}
@@ -78,8 +80,8 @@ func openState(path, source, destination string) (*keeper, error) {
 	return k, nil
 }
 
-// of returns a partition's saved progress, or nil if there is none for these topic ids.
-func (k *keeper) of(at partkey.Key, source, destination string) *partState {
+// progressOf returns a partition's saved progress, or nil if no progress was saved for these topic ids.
+func (k *resumeFile) progressOf(at partkey.Key, source, destination string) *partitionProgress {
 	if k == nil {
 		return nil
 	}
@@ -93,21 +95,21 @@ func (k *keeper) of(at partkey.Key, source, destination string) *partState {
 	return &c
 }
 
-// compared records a partition's progress, and saves the file periodically.
-func (k *keeper) compared(at partkey.Key, p partState) {
+// setProgress stores a partition's progress, and saves the file periodically.
+func (k *resumeFile) setProgress(at partkey.Key, p partitionProgress) {
 	if k == nil {
 		return
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	p.Epochs = append(epochsSeen(nil), p.Epochs...)
+	p.Epochs = append(epochRanges(nil), p.Epochs...)
 	k.state.Partitions[at.String()] = &p
 	if time.Since(k.saved) >= saveEvery {
 		k.saveLocked()
 	}
 }
 
-func (k *keeper) save() error {
+func (k *resumeFile) save() error {
 	if k == nil {
 		return nil
 	}
@@ -118,7 +120,7 @@ func (k *keeper) save() error {
 }
 
 // saveLocked replaces the file atomically.
-func (k *keeper) saveLocked() {
+func (k *resumeFile) saveLocked() {
 	k.saved = time.Now()
 	k.err = nil
 	b, err := json.MarshalIndent(&k.state, "", " ")

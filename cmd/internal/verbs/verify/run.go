@@ -24,7 +24,7 @@ func Run(ctx context.Context, o Options) (Report, error) {
 	if err := o.check(); err != nil {
 		return Report{Outcome: Failed}, err
 	}
-	r := &run{o: o, began: time.Now()}
+	r := &verifier{o: o, began: time.Now()}
 	if o.Rate > 0 {
 		r.limit = rate.NewLimiter(rate.Limit(o.Rate), max(o.Rate, 1))
 	}
@@ -44,44 +44,46 @@ func Run(ctx context.Context, o Options) (Report, error) {
 	return r.finish(), err
 }
 
-type run struct {
-	o        Options
-	began    time.Time
-	limit    *rate.Limiter
-	src, dst *cluster
-	keeper   *keeper
-	known    *knownLedger // see ledger
-	report   Report
+// verifier is one run of `lockstep verify`. It holds the connections to the source and the destination, compares the selected partitions in
+// parallel, and collects the progress and the report.
+type verifier struct {
+	o           Options
+	began       time.Time
+	limit       *rate.Limiter
+	src, dst    *cluster
+	resumeFile  *resumeFile
+	ledgerCache *cachedLedger // set by loadLedger
+	report      Report
 
 	partitions []*PartitionReport
 
-	mu       sync.Mutex
-	progress Progress
-	told     time.Time
+	mu             sync.Mutex
+	progress       Progress
+	lastProgressAt time.Time
 }
 
-func (r *run) connect(what string, opts []kgo.Opt) (*cluster, error) {
+func (r *verifier) connect(what string, opts []kgo.Opt) (*cluster, error) {
 	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return nil, fmt.Errorf("client of the %s: %w", what, err)
 	}
 	c := &cluster{
-		what:     what,
+		role:     what,
 		cl:       cl,
 		adm:      kadm.NewClient(cl),
 		leaders:  ask.NewMetadataCache(cl),
 		limit:    r.limit,
-		maxBytes: answerBytes,
-		patience: r.o.Patience,
-		read:     r.readBytes,
+		maxBytes: maxFetchBytes,
+		retryFor: r.o.RetryFor,
+		onRead:   r.countBytes,
 	}
 	if r.o.Rate > 0 {
-		c.maxBytes = int32(min(answerBytes, r.o.Rate))
+		c.maxBytes = int32(min(maxFetchBytes, r.o.Rate))
 	}
 	return c, nil
 }
 
-func (r *run) run(ctx context.Context) error {
+func (r *verifier) run(ctx context.Context) error {
 	var err error
 	r.report.Source, err = r.src.id(ctx)
 	if err != nil {
@@ -95,7 +97,7 @@ func (r *run) run(ctx context.Context) error {
 		return fmt.Errorf("both addresses lead to cluster %s, so a comparison would say nothing: "+
 			"use a listener that is no front as the destination", id)
 	}
-	r.keeper, err = openState(r.o.Resume, r.report.Source, r.report.Destination)
+	r.resumeFile, err = openResumeFile(r.o.Resume, r.report.Source, r.report.Destination)
 	if err != nil {
 		return err
 	}
@@ -103,22 +105,22 @@ func (r *run) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.omit(ctx, parts)
+	r.applyBeginAt(ctx, parts)
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(r.o.Parallel)
 	for _, p := range parts {
 		g.Go(func() error {
 			p.compare(gctx)
-			r.done(p)
+			r.finishPartition(p)
 			return gctx.Err()
 		})
 	}
-	return errors.Join(g.Wait(), r.keeper.save())
+	return errors.Join(g.Wait(), r.resumeFile.save())
 }
 
-// plan lists the partitions with their starts and ends. Unless CaughtUp is set, it reads the destination's ends first,
-// so that the source must have every record below them.
-func (r *run) plan(ctx context.Context) ([]*partition, error) {
+// plan lists the partitions to compare, with their start and end offsets. Unless CaughtUp is set, it reads the destination's end offsets
+// before the source's. The source must then have every record below the destination's end.
+func (r *verifier) plan(ctx context.Context) ([]*partitionJob, error) {
 	srcTopics, err := r.src.topics(ctx, r.o.Topics...)
 	if err != nil {
 		return nil, err
@@ -153,7 +155,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 			r.add(PartitionReport{Topic: n, Partition: -1, Outcome: Failed, Error: fmt.Sprintf("the destination: %v", d.Err)})
 			continue
 		case d.Err != nil || len(d.Partitions) == 0:
-			r.lacks(ctx, Difference{Kind: KindTopic, Topic: n, Partition: -1, Detail: fmt.Sprintf("the destination: %v", orMissing(d.Err))})
+			r.reportSourceOnly(ctx, Difference{Kind: KindTopic, Topic: n, Partition: -1, Detail: fmt.Sprintf("the destination: %v", orMissing(d.Err))})
 			continue
 		}
 		both = append(both, n)
@@ -162,12 +164,12 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 		r.partitions = nil
 		return nil, errors.Join(missing...)
 	}
-	both = r.begun(ctx, both, dstTopics)
+	both = r.dropUnbegunTopics(ctx, both, dstTopics)
 	if len(both) == 0 {
 		return nil, nil
 	}
-	srcConfigs := r.src.configs(ctx, both)
-	dstConfigs := r.dst.configs(ctx, both)
+	srcConfigs := r.src.readCleanupConfigs(ctx, both)
+	dstConfigs := r.dst.readCleanupConfigs(ctx, both)
 	var starts, ends [2]ask.ListedOffsets
 	order := []side{onDestination, onSource}
 	if r.o.CaughtUp {
@@ -178,12 +180,12 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 		if s == onDestination {
 			c = r.dst
 		}
-		starts[s], ends[s], err = c.ends(ctx, both)
+		starts[s], ends[s], err = c.listBounds(ctx, both)
 		if err != nil {
 			return nil, err
 		}
 	}
-	var parts []*partition
+	var parts []*partitionJob
 	for _, n := range both {
 		s := srcTopics.Topic(n)
 		d := dstTopics.Topic(n)
@@ -192,7 +194,7 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 			_, onS := s.Partitions[id]
 			_, onD := d.Partitions[id]
 			if !onD {
-				r.lacks(ctx, Difference{Kind: KindPartition, Topic: n, Partition: id, Detail: "it is on the source only"})
+				r.reportSourceOnly(ctx, Difference{Kind: KindPartition, Topic: n, Partition: id, Detail: "it is on the source only"})
 				continue
 			}
 			if !onS {
@@ -201,15 +203,15 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 				}})
 				continue
 			}
-			p := &partition{
+			p := &partitionJob{
 				at:       at,
 				maxKeys:  r.o.MaxKeys,
 				caughtUp: r.o.CaughtUp,
 				newest:   r.o.Newest,
 				report:   r.add(PartitionReport{Topic: n, Partition: id}),
 			}
-			p.src = half{c: r.src, configs: srcConfigs[n]}
-			p.dst = half{c: r.dst, configs: dstConfigs[n]}
+			p.src = partitionSide{c: r.src, configs: srcConfigs[n]}
+			p.dst = partitionSide{c: r.dst, configs: dstConfigs[n]}
 			for _, x := range []struct {
 				into *int64
 				from ask.ListedOffsets
@@ -230,14 +232,14 @@ func (r *run) plan(ctx context.Context) ([]*partition, error) {
 				continue
 			}
 			if err := errors.Join(srcConfigs[n].err, dstConfigs[n].err); err != nil {
-				p.note("%v: if the topic is compacted, it was compared as if it were not", err)
+				p.addNote("%v: if the topic is compacted, it was compared as if it were not", err)
 			}
-			p.ids = partState{SourceTopic: s.ID.String(), DestinationTopic: d.ID.String()}
-			p.resume = r.keeper.of(at, p.ids.SourceTopic, p.ids.DestinationTopic)
-			p.bounds()
+			p.resumeEntry = partitionProgress{SourceTopic: s.ID.String(), DestinationTopic: d.ID.String()}
+			p.resume = r.resumeFile.progressOf(at, p.resumeEntry.SourceTopic, p.resumeEntry.DestinationTopic)
+			p.setRange()
 			r.progress.Total += p.report.To - p.report.From
-			p.told = p.report.From
-			p.step = func(next int64, seen epochsSeen) { r.step(p, next, seen) }
+			p.reported = p.report.From
+			p.onProgress = func(next int64, seen epochRanges) { r.updateProgress(p, next, seen) }
 			parts = append(parts, p)
 		}
 	}
@@ -255,60 +257,60 @@ func union(a, b kadm.PartitionDetails) []int32 {
 	return slices.Compact(slices.Sorted(slices.Values(append(a.Numbers(), b.Numbers()...))))
 }
 
-func (r *run) add(p PartitionReport) *PartitionReport {
+func (r *verifier) add(p PartitionReport) *PartitionReport {
 	r.partitions = append(r.partitions, &p)
 	return &p
 }
 
-// stepOffsets is the number of offsets between a partition's progress reports.
-const stepOffsets = 4096
+// progressOffsets is the number of offsets between two progress reports of a partition.
+const progressOffsets = 4096
 
-// step notes that all records below next are equal.
-func (r *run) step(p *partition, next int64, seen epochsSeen) {
+// updateProgress stores that all of a partition's records below next are equal, and reports the progress periodically.
+func (r *verifier) updateProgress(p *partitionJob, next int64, seen epochRanges) {
 	p.reached = next
-	p.seen = seen
-	if next-p.told >= stepOffsets {
-		r.tell(p)
+	p.epochs = seen
+	if next-p.reported >= progressOffsets {
+		r.flushProgress(p)
 	}
 }
 
-func (r *run) tell(p *partition) {
-	if n := p.reached - p.told; n > 0 {
-		p.told = p.reached
+func (r *verifier) flushProgress(p *partitionJob) {
+	if n := p.reached - p.reported; n > 0 {
+		p.reported = p.reached
 		r.advance(n, 0)
 	}
-	if !p.report.Compacted && len(p.seen) > 0 {
-		p.ids.Next = p.reached
-		p.ids.Epochs = p.seen
-		r.keeper.compared(p.at, p.ids)
+	if !p.report.Compacted && len(p.epochs) > 0 {
+		p.resumeEntry.Next = p.reached
+		p.resumeEntry.Epochs = p.epochs
+		r.resumeFile.setProgress(p.at, p.resumeEntry)
 	}
 }
 
-// done reports a finished partition's final progress.
-func (r *run) done(p *partition) {
-	if p.report.Outcome == Equal { // holes at the end
+// finishPartition reports a finished partition's final progress.
+func (r *verifier) finishPartition(p *partitionJob) {
+	if p.report.Outcome == Equal { // also count the offsets without records at the end of the range
 		p.reached = max(p.reached, p.report.To)
 	}
-	r.tell(p)
+	r.flushProgress(p)
 }
 
-func (r *run) readBytes(n int) { r.advance(0, int64(n)) }
+func (r *verifier) countBytes(n int) { r.advance(0, int64(n)) }
 
-// tellEvery bounds how often Options.Progress is called.
-const tellEvery = 100 * time.Millisecond
+// progressInterval is the minimum time between two calls of Options.Progress, until the comparison is complete.
+const progressInterval = 100 * time.Millisecond
 
-func (r *run) advance(offsets, bytes int64) {
+func (r *verifier) advance(offsets, bytes int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.progress.Done = min(r.progress.Done+offsets, r.progress.Total)
 	r.progress.Bytes += bytes
-	if r.o.Progress != nil && (time.Since(r.told) >= tellEvery || r.progress.Done == r.progress.Total) {
-		r.told = time.Now()
+	if r.o.Progress != nil && (time.Since(r.lastProgressAt) >= progressInterval || r.progress.Done == r.progress.Total) {
+		r.lastProgressAt = time.Now()
 		r.o.Progress(r.progress)
 	}
 }
 
-func (r *run) finish() Report {
+func (r *verifier) finish() Report {
 	out := r.report
 	out.Outcome = Equal
 	out.Bytes = r.progress.Bytes

@@ -13,35 +13,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// chunk is a Fetch answer of one partition.
-type chunk struct {
+// fetchResult is the result of one Fetch request for one partition: the fetched batches, or an error.
+type fetchResult struct {
 	logread.Chunk
 	err error
 }
 
-// partStream reads a partition of one side, read_committed, up to an offset. One
-// answer is fetched ahead.
-type partStream struct {
+// fetchStream reads a partition's batches from one cluster up to a given offset, as a read_committed consumer does. It sends the next Fetch
+// request while the caller is still processing the previous response.
+type fetchStream struct {
 	c    *cluster
 	at   partkey.Key
 	to   int64
 	pos  int64 // offset of the next fetch
 	from int64 // batches that end at or below this offset are skipped
 
-	rest    []byte
-	aborted *protocol.AbortedTxns
-	ahead   chan chunk // nil: no fetch under way
-	cancel  context.CancelFunc
-	dropped int64 // batches of aborted transactions
+	rest           []byte
+	aborted        *protocol.AbortedTxns
+	ahead          chan fetchResult // delivers the result of the fetch in progress; nil if there is none
+	cancel         context.CancelFunc
+	abortedBatches int64 // the number of batches skipped because their transactions were aborted
 }
 
-func (c *cluster) stream(at partkey.Key, from, to int64) *partStream {
-	return &partStream{c: c, at: at, to: to, pos: from, from: from, cancel: func() {}}
+func (c *cluster) stream(at partkey.Key, from, to int64) *fetchStream {
+	return &fetchStream{c: c, at: at, to: to, pos: from, from: from, cancel: func() {}}
 }
 
-func (s *partStream) next(ctx context.Context) (protocol.Batch, error) {
+func (s *fetchStream) next(ctx context.Context) (protocol.Batch, error) {
 	for {
-		b, err := s.take()
+		b, err := s.nextBuffered()
 		if b != nil || err != nil {
 			return b, err
 		}
@@ -49,10 +49,10 @@ func (s *partStream) next(ctx context.Context) (protocol.Batch, error) {
 			return nil, io.EOF
 		}
 		if s.ahead == nil {
-			s.fetch(ctx)
+			s.prefetch(ctx)
 		}
-		got := <-s.ahead // ends with ctx
-		s.stop()
+		got := <-s.ahead // the fetch also returns when ctx ends
+		s.clearPrefetch()
 		if got.err != nil {
 			return nil, got.err
 		}
@@ -60,13 +60,13 @@ func (s *partStream) next(ctx context.Context) (protocol.Batch, error) {
 		s.aborted = protocol.NewAbortedTxns(got.Aborted)
 		s.pos = got.Next
 		if s.pos < s.to {
-			s.fetch(ctx)
+			s.prefetch(ctx)
 		}
 	}
 }
 
-// take returns the next batch of the current answer, or nil.
-func (s *partStream) take() (protocol.Batch, error) {
+// nextBuffered returns the next batch of the current Fetch response, or nil if the response has no more batches.
+func (s *fetchStream) nextBuffered() (protocol.Batch, error) {
 	for len(s.rest) > 0 {
 		b, rest, err := protocol.NextBatch(s.rest)
 		switch {
@@ -74,14 +74,14 @@ func (s *partStream) take() (protocol.Batch, error) {
 			s.rest = nil
 			return nil, nil
 		case err != nil:
-			return nil, fmt.Errorf("%s: %w", s.c.what, err)
+			return nil, fmt.Errorf("%s: %w", s.c.role, err)
 		}
 		s.rest = rest
 		aborted := s.aborted.Pass(b)
 		switch {
 		case b.NextOffset() <= s.from:
 		case aborted:
-			s.dropped++
+			s.abortedBatches++
 		case b.IsControl(), b.NumRecords() == 0:
 		default:
 			b.Bare()
@@ -91,41 +91,42 @@ func (s *partStream) take() (protocol.Batch, error) {
 	return nil, nil
 }
 
-// fetch starts to fetch at pos in the background.
-func (s *partStream) fetch(ctx context.Context) {
+// prefetch starts a fetch at s.pos in the background.
+func (s *fetchStream) prefetch(ctx context.Context) {
 	ctx, s.cancel = context.WithCancel(ctx)
-	ahead := make(chan chunk, 1)
+	ahead := make(chan fetchResult, 1)
 	at := s.at
 	pos := s.pos
 	to := s.to
-	go func() { ahead <- s.c.fetchPatiently(ctx, at, pos, to) }()
+	go func() { ahead <- s.c.fetchRetryingEmpty(ctx, at, pos, to) }()
 	s.ahead = ahead
 }
 
-// emptyFor outlasts the time that a mirror takes to notice a new leader epoch.
-const emptyFor = 5 * time.Second
+// emptyRetryTime is how long empty Fetch responses are retried. It is longer than a mirror needs to notice a new leader epoch.
+const emptyRetryTime = 5 * time.Second
 
-// fetchPatiently believes an empty answer only if it stays empty. A broker gives one where the cleaner has removed the rest
-// of the log. But the proxy also gives one for records that it has confirmed and must write again (H31).
-func (c *cluster) fetchPatiently(ctx context.Context, at partkey.Key, from, to int64) chunk {
+// fetchRetryingEmpty fetches the beginning of [from, to), and accepts an empty response only after retrying for emptyRetryTime. A broker's
+// response is empty if the log cleaner has removed the rest of the log. But the proxy's response is also empty for a short time if records
+// that it has already confirmed must be written to the destination again (H31).
+func (c *cluster) fetchRetryingEmpty(ctx context.Context, at partkey.Key, from, to int64) fetchResult {
 	for began, pauses := time.Now(), backoff.New(10*time.Millisecond, time.Second); ; {
 		got := c.fetch(ctx, at, from, to)
-		if got.err != nil || len(got.Records) > 0 || time.Since(began) >= emptyFor {
+		if got.err != nil || len(got.Records) > 0 || time.Since(began) >= emptyRetryTime {
 			return got
 		}
 		if !pauses.Sleep(ctx) {
-			return chunk{err: ctx.Err()}
+			return fetchResult{err: ctx.Err()}
 		}
 	}
 }
 
-func (s *partStream) stop() {
+func (s *fetchStream) clearPrefetch() {
 	s.cancel()
 	s.ahead = nil
 	s.cancel = func() {}
 }
 
-func (s *partStream) skip(offset int64) {
+func (s *fetchStream) skip(offset int64) {
 	s.from = max(s.from, offset)
 	if offset <= s.pos {
 		return
@@ -135,11 +136,11 @@ func (s *partStream) skip(offset int64) {
 	s.pos = offset
 }
 
-// close waits for the fetch under way.
-func (s *partStream) close() {
+// close cancels the fetch in progress, and waits until it has returned.
+func (s *fetchStream) close() {
 	if s.ahead != nil {
 		s.cancel()
 		<-s.ahead
 	}
-	s.stop()
+	s.clearPrefetch()
 }
