@@ -13,7 +13,8 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	// A second signal ends the process at once, even while it drains.
+	// After the first signal, restore the default signal handling. A second signal then ends the process at once, even while the proxy is
+	// draining its clients.
 	context.AfterFunc(ctx, stop)
 	code := cli.Execute(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()

@@ -12,7 +12,7 @@ import (
 )
 
 func aclsCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var mirror string
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -52,32 +52,32 @@ while acls.enabled is false.
 			if len(rows) == 0 {
 				result = "The destination has the ACLs that the mirror selects"
 			}
-			a := newAnswer(cmd, "%s: %d to add, %d to remove, %d held back, %d in step.",
+			a := newOutput(cmd, "%s: %d to add, %d to remove, %d held back, %d in step.",
 				result, len(got.Add), len(got.Remove), len(got.HeldBack), got.InSync)
 			a.table(table.Row{"", "rule"}, rows, 2)
 			switch {
 			case !got.Enabled:
-				a.say("Lockstep changes no ACLs, because acls.enabled is false.")
+				a.printf("Lockstep changes no ACLs, because acls.enabled is false.")
 			case got.DryRun:
-				a.say("Lockstep changes no ACLs, because acls.dry_run is true.")
+				a.printf("Lockstep changes no ACLs, because acls.dry_run is true.")
 			}
 			for _, p := range got.Problems {
-				mark := markWarning
+				icon := iconWarning
 				if p.Blocks {
-					mark = markBad
+					icon = iconBad
 				}
-				a.entry(mark, a.commands.Sprintf("%s: %s: %s", p.Title, p.Cause, p.ToDo()))
+				a.entry(icon, a.commands.Sprintf("%s: %s: %s", p.Title, p.Cause, p.ToDo()))
 			}
 			if got.NotUnderstood > 0 {
-				a.entry(markWarning, "This release doesn't know the kind of "+plural.Of(got.NotUnderstood, "rule")+", and skips that")
+				a.entry(iconWarning, "This release doesn't know the kind of "+plural.Of(got.NotUnderstood, "rule")+", and skips that")
 			}
 			if got.SourceError != "" {
-				a.entry(markWarning, "The source's ACLs can't be read now, so the last known ones were compared: "+got.SourceError)
+				a.entry(iconWarning, "The source's ACLs can't be read now, so the last known ones were compared: "+got.SourceError)
 			}
-			return a.print()
+			return a.flush()
 		},
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	cmd.Flags().StringVarP(&mirror, "mirror", "m", "", "the mirror")
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)

@@ -26,7 +26,7 @@ const (
 
 const exitCodes = "Exit codes: 0 done, 1 failed or refused, 2 wrong usage, 3 not done within --timeout (run it again: it goes on)."
 
-// usageError is a wrong use of the command line.
+// usageError is the error for a wrong use of the command line, such as a missing flag. It makes the program exit with code 2.
 type usageError struct{ err error }
 
 func (e *usageError) Error() string { return e.err.Error() }
@@ -34,25 +34,26 @@ func (e *usageError) Unwrap() error { return e.err }
 
 // exitCode returns the exit code for an error that ends the program.
 func exitCode(err error) int {
-	var said *saidError
+	var reported *reportedError
 	var usage *usageError
 	var ce *control.Error
 	var ran *runError
 	switch {
 	case err == nil:
 		return 0
-	case errors.As(err, &said):
-		return said.code
+	case errors.As(err, &reported):
+		return reported.code
 	case !errors.As(err, &ran), errors.As(err, &usage), errors.As(err, &ce) && ce.Kind == control.BadRequest:
 		return exitUsage
 	}
 	return exitFailed
 }
 
-// target holds the flags that locate the running Lockstep.
-type target struct{ config, admin, tokenFile string }
+// adminFlags holds the command-line flags that say how to reach the admin API of a running instance: the configuration file, the admin
+// address and the token file.
+type adminFlags struct{ config, admin, tokenFile string }
 
-func (t *target) flags(cmd *cobra.Command) {
+func (t *adminFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVarP(&t.config, "config", "c", "lockstep.yaml", "configuration file that names the admin address and token")
 	f.StringVar(&t.admin, "admin", "", "admin address of any running Lockstep, http://host:port; default: the configuration's")
@@ -60,19 +61,19 @@ func (t *target) flags(cmd *cobra.Command) {
 	cmd.PersistentPreRun = hideMissingTokenFile
 }
 
-// client makes the client; with --admin no configuration is needed.
-func (t *target) client(cmd *cobra.Command) (*admin.Client, error) {
+// client returns a client of the admin API. With --admin, no configuration file is needed.
+func (t *adminFlags) client(cmd *cobra.Command) (*admin.Client, error) {
 	c, err := t.connect(cmd)
-	s := sittingOf(cmd.Context())
+	s := invocationOf(cmd.Context())
 	if err == nil {
-		c.SetTarget(cmp.Or(s.cluster, s.way.To), s.mirror, &s.way)
+		c.SetTarget(cmp.Or(s.cluster, s.direction.To), s.mirror, &s.direction)
 		c.SetTopic(s.topic)
 	}
 	return c, err
 }
 
-// asking makes the body of a verb that asks a running Lockstep.
-func (t *target) asking(run func(*cobra.Command, *admin.Client, []string) error) func(*cobra.Command, []string) error {
+// withClient returns a cobra RunE function that creates a client of the admin API and passes the client to run.
+func (t *adminFlags) withClient(run func(*cobra.Command, *admin.Client, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		c, err := t.client(cmd)
 		if err != nil {
@@ -82,11 +83,11 @@ func (t *target) asking(run func(*cobra.Command, *admin.Client, []string) error)
 	}
 }
 
-func (t *target) connect(cmd *cobra.Command) (*admin.Client, error) {
+func (t *adminFlags) connect(cmd *cobra.Command) (*admin.Client, error) {
 	if t.admin != "" {
 		token := t.tokenFile
 		if token == "" && cmd.Flags().Changed("config") {
-			a, err := t.adminKeys(cmd)
+			a, err := t.loadAdminConfig(cmd)
 			if err != nil {
 				return nil, err
 			}
@@ -98,7 +99,7 @@ func (t *target) connect(cmd *cobra.Command) (*admin.Client, error) {
 		}
 		return c, nil
 	}
-	a, err := t.adminKeys(cmd)
+	a, err := t.loadAdminConfig(cmd)
 	if err != nil {
 		return nil, fmt.Errorf("%w\nor name a running Lockstep with --admin", err)
 	}
@@ -112,8 +113,9 @@ func (t *target) connect(cmd *cobra.Command) (*admin.Client, error) {
 	return admin.NewClient(network.Of(cmd.Context()), a.Address, token)
 }
 
-// adminKeys only warns of a mistake in another part of the file, because a failover must not wait for its repair.
-func (t *target) adminKeys(cmd *cobra.Command) (config.Admin, error) {
+// loadAdminConfig reads the admin section of the configuration file. A mistake in another section only causes a warning, because a failover
+// must not have to wait until the file is repaired.
+func (t *adminFlags) loadAdminConfig(cmd *cobra.Command) (config.Admin, error) {
 	c, err := config.Load(t.config)
 	if err == nil {
 		return c.Admin, nil
@@ -123,24 +125,24 @@ func (t *target) adminKeys(cmd *cobra.Command) (config.Admin, error) {
 		return a, err
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "%s Lockstep would not start with this file, but its key admin leads to the running instance: %v\n",
-		markWarning, err)
+		iconWarning, err)
 	return a, nil
 }
 
-// selection holds the flags that choose partitions.
-type selection struct{ control.Selection }
+// selectionFlags holds the command-line flags that select the topics on which a command acts: --mirror, --topic, --regex and --all.
+type selectionFlags struct{ control.Selection }
 
-func (s *selection) flags(cmd *cobra.Command, change bool) {
+func (s *selectionFlags) register(cmd *cobra.Command, withAll bool) {
 	f := cmd.Flags()
 	f.StringVarP(&s.Mirror, "mirror", "m", "", "only partitions of this mirror")
 	f.StringArrayVarP(&s.Topics, "topic", "t", nil, "a topic; repeat it for several")
 	f.StringVar(&s.Regex, "regex", "", "topics whose whole name matches this RE2 expression")
-	if change {
+	if withAll {
 		f.BoolVar(&s.All, "all", false, "all topics (of the mirror, if one is named)")
 	}
 }
 
-func whoAmI() string {
+func userAtHost() string {
 	name := "unknown"
 	if u, err := user.Current(); err == nil {
 		name = u.Username
@@ -161,7 +163,7 @@ func printJSON(w io.Writer, v any) error {
 	return e.Encode(v)
 }
 
-// num formats a number, or returns "-" if it is unknown.
+// num formats a number for output. A negative number means "unknown", and is formatted as "-".
 func num[T int16 | int32 | int64](n T) string {
 	if n < 0 {
 		return "-"

@@ -51,7 +51,7 @@ are missing on this machine are then warnings.`,
 				return err
 			}
 			if check.Failed(findings) {
-				return &saidError{code: 1}
+				return &reportedError{code: 1}
 			}
 			return nil
 		},
@@ -69,7 +69,7 @@ func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) e
 	var commands problem.Commands
 	texts := map[check.Level][]string{}
 	for _, f := range findings {
-		if f.What == "stamp" { // JSON keeps the released name
+		if f.What == "stamp" { // The JSON output keeps the name "stamp", because that name has been released.
 			f.What = "test batch"
 		}
 		if f.Unknown != "" {
@@ -89,16 +89,16 @@ func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) e
 	if n := len(texts[check.Warn]); n > 0 {
 		result += "; see " + plural.Of(n, "warning")
 	}
-	a := newAnswer(cmd, "%s.", result)
+	a := newOutput(cmd, "%s.", result)
 	a.commands.Add(commands...)
 	if a.wide {
 		a.table(table.Row{"", "where", "what", "found"}, rows, 4)
-		return a.print()
+		return a.flush()
 	}
-	a.list(markBad, texts[check.Fail])
-	a.list(markWarning, texts[check.Warn])
+	a.list(iconBad, texts[check.Fail])
+	a.list(iconWarning, texts[check.Warn])
 	if !offline {
-		a.hint("what has passed, and the disk, CPU and memory needed")
+		a.wideHint("what has passed, and the disk, CPU and memory needed")
 	}
-	return a.print()
+	return a.flush()
 }

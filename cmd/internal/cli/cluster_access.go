@@ -25,16 +25,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file holds the code that diverged, late and drill share. They read the clusters directly instead of asking a running
-// Lockstep.
+// This file holds the code that the commands diverged, late and drill share. These commands read the clusters directly, instead of sending
+// requests to a running instance.
 
-// ledgerWait bounds the first read of the destination's ledger.
-const ledgerWait = 2 * time.Minute
+// ledgerReadTimeout limits the time for the first read of the destination's ledger.
+const ledgerReadTimeout = 2 * time.Minute
 
-// withView calls f with a live view of the destination's ledger. The view outlasts an interrupt, so that f can end in
-// order.
+// withView calls f with an in-memory copy of the destination's ledger, which is kept up to date while f runs. The updates continue after an
+// interrupt, so that f can finish cleanly.
 func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) error {
-	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
+	ctx, cancel := transit.WithTimeout(ctx, ledgerReadTimeout)
 	defer cancel()
 	view, end, err := ledger.Follow(ctx, ledger.ViewOptions{Client: dest, Logger: slog.New(slog.DiscardHandler)})
 	defer end()
@@ -44,8 +44,9 @@ func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) e
 	return f(view)
 }
 
-// withDefault makes a group of commands that does the first one when none is named.
-func withDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
+// groupWithDefault returns a parent command whose subcommands are first and more. If the user gives no subcommand, the parent command runs
+// first.
+func groupWithDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
 	cmd := first()
 	long := fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.", short, name, cmd.Use)
 	cmd.Use = name
@@ -55,29 +56,32 @@ func withDefault(first func() *cobra.Command, name, short string, more ...*cobra
 	return cmd
 }
 
-// partitionFlags choose partitions of the destination's ledger.
+// partitionFlags holds the command-line flags that select partitions from the destination's ledger. It serves the commands that access the
+// clusters directly, instead of through a running instance.
 type partitionFlags struct {
-	config     string
-	sel        selection
-	partitions []int
-	role       role
-	regex      *regexp.Regexp // set by load
+	config         string
+	sel            selectionFlags
+	partitions     []int
+	defaultCluster defaultCluster
+	regex          *regexp.Regexp // --regex, compiled by load
 }
 
-func (d *partitionFlags) flags(cmd *cobra.Command) {
+func (d *partitionFlags) register(cmd *cobra.Command) {
 	configFlag(cmd, &d.config)
-	d.sel.flags(cmd, true)
+	d.sel.register(cmd, true)
 	cmd.Flags().IntSliceVarP(&d.partitions, "partition", "p", nil, "only these partitions")
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
 }
 
-// named reports whether the command line says which topics are meant.
-func (d *partitionFlags) named() bool { return len(d.sel.Topics) > 0 || d.sel.Regex != "" || d.sel.All }
+// hasSelection reports whether the user gave --topic, --regex or --all.
+func (d *partitionFlags) hasSelection() bool {
+	return len(d.sel.Topics) > 0 || d.sel.Regex != "" || d.sel.All
+}
 
-// suggest returns the command of another verb for the same partitions.
+// suggest returns a command line that runs the given verb on the partitions that the flags select.
 func (d *partitionFlags) suggest(verb string) problem.Command {
 	sel := d.sel.Selection
-	sel.All = sel.All || !d.named()
+	sel.All = sel.All || !d.hasSelection()
 	c := sel.Command(verb)
 	for _, p := range d.partitions {
 		c = c.With("--partition", fmt.Sprint(p))
@@ -95,7 +99,7 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 	}
 	c, err = config.Load(d.config)
 	if err == nil {
-		c, err = half(ctx, c, d.role)
+		c, err = chooseDestination(ctx, c, d.defaultCluster)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -104,36 +108,36 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 	return c, dest, err
 }
 
-// takesTopic reports whether the flags select a topic.
-func (d *partitionFlags) takesTopic(topic string) bool {
+// selectsTopic reports whether the flags select a topic.
+func (d *partitionFlags) selectsTopic(topic string) bool {
 	switch {
 	case ledger.IsDrillTopic(topic):
-		// A drill fails its stand-in topic over and deletes it on purpose, so its records are nothing to export or repair.
+		// A drill fails its stand-in topic over and deletes the topic on purpose. So the topic's records need no export or repair.
 		return false
 	case len(d.sel.Topics) > 0 && !slices.Contains(d.sel.Topics, topic):
-		// --topic names only other topics.
+		// --topic was given, but not with this topic.
 		return false
 	}
 	// Without --regex, every remaining topic is selected.
 	return d.regex == nil || d.regex.MatchString(topic)
 }
 
-func (d *partitionFlags) takesPartition(n int32) bool {
+func (d *partitionFlags) selectsPartition(n int32) bool {
 	return len(d.partitions) == 0 || slices.Contains(d.partitions, int(n))
 }
 
-// choose returns the selected partitions.
-func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partition, _ error) {
+// filter returns the partitions that the flags select. It fails if a topic that was given with --topic is not found.
+func (d *partitionFlags) filter(all []*ledger.Partition) (out []*ledger.Partition, _ error) {
 	found := map[string]bool{}
 	for _, p := range all {
 		switch {
-		case !d.takesTopic(p.Topic):
+		case !d.selectsTopic(p.Topic):
 			continue
 		case d.sel.Mirror != "" && (p.Record == nil || p.Record.Mirror != d.sel.Mirror):
 			continue
 		}
 		found[p.Topic] = true
-		if d.takesPartition(p.Partition) {
+		if d.selectsPartition(p.Partition) {
 			out = append(out, p)
 		}
 	}
@@ -145,20 +149,21 @@ func (d *partitionFlags) choose(all []*ledger.Partition) (out []*ledger.Partitio
 	return out, nil
 }
 
-// exporting makes cmd write JSON lines to standard output or to a file.
-func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Context, *json.Encoder) error) *cobra.Command {
-	d.flags(cmd)
+// setUpExport turns cmd into an export command. The command calls write with an encoder of JSON lines, which go to standard output or to
+// the file given with --output.
+func (d *partitionFlags) setUpExport(cmd *cobra.Command, write func(context.Context, *json.Encoder) error) *cobra.Command {
+	d.register(cmd)
 	output := cmd.Flags().StringP("output", "o", "",
 		"file to write; an earlier export there is kept under a name with its time (default: standard output)")
 	cmd.Args = cobra.NoArgs
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
-		if !d.named() {
+		if !d.hasSelection() {
 			return &usageError{errors.New("name what to export: --topic, --regex or --all")}
 		}
 		to := verbatim(cmd.OutOrStdout())
-		var f *outputFile
+		var f *exportFile
 		if *output != "" {
-			f, err = createOutput(*output)
+			f, err = createExportFile(*output)
 			if err != nil {
 				return err
 			}
@@ -175,20 +180,21 @@ func (d *partitionFlags) exporting(cmd *cobra.Command, write func(context.Contex
 		} else if err != nil {
 			return f.salvage(err)
 		}
-		kept, err := f.commit(false) // the clusters may no longer have the records of the earlier export
+		kept, err := f.commit(false) // Keep the earlier export, because the clusters may no longer have its records.
 		if err != nil {
 			return err
 		}
-		a := newAnswer(cmd, "Exported %s to %s.", plural.Of(lines.n, "record"), *output)
+		a := newOutput(cmd, "Exported %s to %s.", plural.Of(lines.n, "record"), *output)
 		if kept != "" {
-			a.say("The earlier export is kept as %s.", kept)
+			a.printf("The earlier export is kept as %s.", kept)
 		}
-		return a.print()
+		return a.flush()
 	}
 	return cmd
 }
 
-// lineCounter counts the lines that pass it.
+// lineCounter is an io.Writer that counts the lines that it forwards to another writer. An export uses the count to report how many records
+// it wrote.
 type lineCounter struct {
 	to io.Writer
 	n  int

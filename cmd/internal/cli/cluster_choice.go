@@ -23,70 +23,76 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// In an installation at two sites, each verb acts on one cluster as its destination. This file chooses that cluster.
+// In an installation at two sites, each command treats one of the two clusters as the destination. This file chooses that cluster.
 
-// role says which cluster a verb takes unless --cluster names one.
-type role int
+// defaultCluster is the rule for which of the two clusters a command treats as the destination if the user gives no --cluster: the cluster
+// with the clients, the cluster without them, or no default at all.
+type defaultCluster int
 
 const (
-	following role = iota // the one without clients
-	inUse
-	named // --cluster is required
+	clusterWithoutClients defaultCluster = iota // the cluster that the clients don't use
+	clusterWithClients
+	noDefaultCluster // the user must give --cluster
 )
 
-// sitting is what one run of a verb has learned about the clusters, and what it must end afterwards.
-type sitting struct {
-	cluster, mirror, topic string // of the flags
-	way                    sites.Direction
+// invocation is the state of one run of a command, which is kept in the command's context. It records which cluster the command treats as
+// the destination, and the cleanup functions to call when the command ends.
+type invocation struct {
+	cluster, mirror, topic string // values of --cluster, --mirror and the first --topic
+	direction              sites.Direction
 	twoLedgers             bool
-	other                  *ledger.View // of the cluster that was not chosen; nil unless the choice has read it
-	ends                   []func()
+	// otherLedger is an in-memory copy of the ledger of the cluster that was not chosen as the destination. It is nil unless
+	// chooseDestination had to read that ledger.
+	otherLedger *ledger.View
+	cleanups    []func()
 }
 
-type sittingKey struct{}
+// invocationKey is the context key under which the state of a command's run, the [invocation], is stored.
+type invocationKey struct{}
 
-func sittingOf(ctx context.Context) *sitting {
+func invocationOf(ctx context.Context) *invocation {
 	if ctx != nil {
-		if s, ok := ctx.Value(sittingKey{}).(*sitting); ok {
+		if s, ok := ctx.Value(invocationKey{}).(*invocation); ok {
 			return s
 		}
 	}
-	return &sitting{}
+	return &invocation{}
 }
 
-// sit gives cmd a sitting, and returns the function that ends it.
-func sit(cmd *cobra.Command) (end func()) {
-	s := &sitting{}
+// beginInvocation stores a new invocation in the context of cmd. The returned function runs the invocation's cleanup functions.
+func beginInvocation(cmd *cobra.Command) (end func()) {
+	s := &invocation{}
 	if f := cmd.Flag("cluster"); f != nil {
 		s.cluster = f.Value.String()
 	}
 	if f := cmd.Flag("mirror"); f != nil {
 		s.mirror = f.Value.String()
 	}
-	if topics, _ := cmd.Flags().GetStringArray("topic"); len(topics) > 0 { // some verbs have no such flag
+	if topics, _ := cmd.Flags().GetStringArray("topic"); len(topics) > 0 { // some commands have no --topic flag
 		s.topic = topics[0]
 	}
-	cmd.SetContext(context.WithValue(cmd.Context(), sittingKey{}, s))
+	cmd.SetContext(context.WithValue(cmd.Context(), invocationKey{}, s))
 	return func() {
-		for _, end := range slices.Backward(s.ends) {
+		for _, end := range slices.Backward(s.cleanups) {
 			end()
 		}
 	}
 }
 
-// clusterFlags adds --cluster to the verbs that act on one cluster.
-func clusterFlags(cmd *cobra.Command) {
+// addClusterFlag adds --cluster to each command below cmd that acts on a single cluster.
+func addClusterFlag(cmd *cobra.Command) {
 	for _, c := range cmd.Commands() {
-		clusterFlags(c)
+		addClusterFlag(c)
 		if c.Flag("config") != nil && !slices.Contains([]string{"init", "serve", "check", "peer", "switch", "lift", "forget"}, c.Name()) {
 			c.Flags().String("cluster", "", "the cluster that counts as the destination; by default the verb chooses")
 		}
 	}
 }
 
-// half returns the configuration in which the chosen cluster is the destination.
-func half(ctx context.Context, c *config.Config, r role) (*config.Config, error) {
-	s := sittingOf(ctx)
+// chooseDestination chooses the cluster on which the command acts: the cluster given with --cluster, or else the default r. It returns a
+// configuration that has the chosen cluster as its destination.
+func chooseDestination(ctx context.Context, c *config.Config, r defaultCluster) (*config.Config, error) {
+	s := invocationOf(ctx)
 	i := int(sites.Second)
 	names := c.ClusterNames()
 	var err error
@@ -96,8 +102,8 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 		if err != nil {
 			return nil, &usageError{fmt.Errorf("--cluster: %w", err)}
 		}
-	case !c.TwoWay(): // there is only one ledger
-	case r == named:
+	case !c.TwoWay(): // only the destination has a ledger
+	case r == noDefaultCluster:
 		return nil, &usageError{fmt.Errorf("each cluster has a ledger: add --cluster %s or --cluster %s", names[0], names[1])}
 	default:
 		at, views, err := clusterInUse(ctx, c, cmp.Or(c.MirrorNamed(s.mirror), &c.Mirrors[0]).Name)
@@ -105,24 +111,24 @@ func half(ctx context.Context, c *config.Config, r role) (*config.Config, error)
 			return nil, err
 		}
 		i = int(at)
-		if r == following {
+		if r == clusterWithoutClients {
 			i = int(at.Other())
 		}
-		s.other = views[1-i]
+		s.otherLedger = views[1-i]
 	}
-	s.way = sites.Direction{From: names[1-i], To: names[i]}
+	s.direction = sites.Direction{From: names[1-i], To: names[i]}
 	s.twoLedgers = c.TwoWay()
 	if c.HasClusterNames() && len(c.Mirrors[0].Waves) > 0 {
-		s.way.Whole = c.Mirrors[0].Name
+		s.direction.Whole = c.Mirrors[0].Name
 	}
 	return c.MirroringInto(i), nil
 }
 
-// secondLedgerWait is how long a verb waits for the other ledger, once it has read one.
-const secondLedgerWait = 5 * time.Second
+// secondLedgerTimeout is how long a command waits for the second cluster's ledger after it has read the first cluster's ledger.
+const secondLedgerTimeout = 5 * time.Second
 
 func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites.Cluster, views [2]*ledger.View, _ error) {
-	ctx, cancel := transit.WithTimeout(ctx, ledgerWait)
+	ctx, cancel := transit.WithTimeout(ctx, ledgerReadTimeout)
 	defer cancel()
 	var errs [2]error
 	var reading transit.Meter
@@ -143,9 +149,9 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 				errs[i] = v.ClientLocation(mirror).Err
 				views[i] = v
 				oneRead.Do(func() {
-					late, end := transit.WithTimeout(ctx, secondLedgerWait)
-					wait := reading.Await(late)
-					context.AfterFunc(late, func() {
+					secondCtx, end := transit.WithTimeout(ctx, secondLedgerTimeout)
+					wait := reading.Await(secondCtx)
+					context.AfterFunc(secondCtx, func() {
 						wait.End()
 						end()
 						cancel()
@@ -167,23 +173,27 @@ func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites
 	return states.ClientsPer(later), views, nil
 }
 
-// sourceOptions returns the options of a client of a mirror's source, which sees the offsets that clients see there.
+// sourceOptions returns the options for a Kafka client of a mirror's source. That client sees the same offsets as the applications on the
+// source.
 func sourceOptions(ctx context.Context, c *config.Config, m *config.Mirror) ([]kgo.Opt, error) {
 	if c.TwoWay() {
-		return look(ctx, config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL})
+		return startLocalProxy(ctx, config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL})
 	}
 	opts, _, err := brokerlogin.Source(network.Of(ctx), m.Source)
 	return opts, err
 }
 
-// lookWait bounds the first read of a ledger for [app.EmbedProxy]. The cluster may be lost.
-const lookWait = 30 * time.Second
+// localProxyTimeout limits how long [startLocalProxy] waits for the first read of a cluster's ledger. The limit is needed because the
+// cluster may be lost.
+const localProxyTimeout = 30 * time.Second
 
-func look(ctx context.Context, d config.Destination) ([]kgo.Opt, error) {
-	opts, end, err := app.EmbedProxy(ctx, d, lookWait)
-	s := sittingOf(ctx)
+// startLocalProxy starts a proxy for cluster d inside this process, and returns the options for a Kafka client of that proxy. The proxy
+// runs until the command ends.
+func startLocalProxy(ctx context.Context, d config.Destination) ([]kgo.Opt, error) {
+	opts, end, err := app.EmbedProxy(ctx, d, localProxyTimeout)
+	s := invocationOf(ctx)
 	if err == nil {
-		s.ends = append(s.ends, end)
+		s.cleanups = append(s.cleanups, end)
 	}
 	return opts, err
 }

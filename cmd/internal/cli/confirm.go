@@ -9,21 +9,22 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// canAsk reports whether a person is there to answer. Nobody could answer a script's question, or one whose output goes elsewhere.
-func canAsk(cmd *cobra.Command) bool {
+// isInteractive reports whether both standard input and standard output are terminals. Otherwise no person could reply to a prompt, because
+// a script runs the command or the output is redirected.
+func isInteractive(cmd *cobra.Command) bool {
 	return isTerminal(cmd.InOrStdin()) && isTerminal(cmd.OutOrStdout())
 }
 
-// confirm returns nil if the answer to a question is yes.
-func confirm(cmd *cobra.Command, question string) error {
-	fmt.Fprint(cmd.OutOrStdout(), question+" Type yes to go on: ")
-	answer := make(chan string, 1)
-	go func() { // it ends with the process if Ctrl-C comes first
+// confirm prints a prompt, and returns nil if the user types yes.
+func confirm(cmd *cobra.Command, prompt string) error {
+	fmt.Fprint(cmd.OutOrStdout(), prompt+" Type yes to go on: ")
+	reply := make(chan string, 1)
+	go func() { // If the user presses Ctrl-C instead of replying, this goroutine runs until the process exits.
 		line, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')
-		answer <- line
+		reply <- line
 	}()
 	select {
-	case line := <-answer:
+	case line := <-reply:
 		if strings.EqualFold(strings.TrimSpace(line), "yes") {
 			return nil
 		}

@@ -23,8 +23,8 @@ import (
 )
 
 func describeCommand() *cobra.Command {
-	var to target
-	var sel selection
+	var to adminFlags
+	var sel selectionFlags
 	var asJSON bool
 	var groups groupFlags
 	cmd := &cobra.Command{
@@ -45,7 +45,7 @@ to read on the destination. The age is the time since the offset was last in ste
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
-		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, _ []string) (err error) {
+		RunE: to.withClient(func(cmd *cobra.Command, c *admin.Client, _ []string) (err error) {
 			q := url.Values{}
 			if sel.Mirror != "" {
 				q.Set("mirror", sel.Mirror)
@@ -56,7 +56,7 @@ to read on the destination. The age is the time since the offset was last in ste
 			for _, t := range sel.Topics {
 				q.Add("topic", t)
 			}
-			if groups.on {
+			if groups.enabled {
 				return describeGroups(cmd, c, q, groups, asJSON)
 			}
 			if len(groups.names) > 0 || groups.regex != "" {
@@ -64,7 +64,7 @@ to read on the destination. The age is the time since the offset was last in ste
 			}
 			var got struct {
 				Partitions []control.Partition       `json:"partitions"`
-				Topics     []control.UnmirroredTopic `json:"topics"` // not mirrored, and why
+				Topics     []control.UnmirroredTopic `json:"topics"` // topics that are not mirrored, with the reasons
 				LeftOut    int                       `json:"left_out,omitempty"`
 				Warnings   []control.Warning         `json:"warnings,omitempty"`
 			}
@@ -74,7 +74,7 @@ to read on the destination. The age is the time since the offset was last in ste
 			err = c.Get(cmd.Context(), "/v1/partitions", q, &got)
 			var ce *control.Error
 			if errors.As(err, &ce) && ce.Kind == control.NotFound && len(got.Topics) > 0 {
-				// Topics explains why there are no partitions
+				// This is no error, because got.Topics explains why there are no partitions.
 				got.Partitions = []control.Partition{}
 				err = nil
 			}
@@ -84,27 +84,27 @@ to read on the destination. The age is the time since the offset was last in ste
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			a := newAnswer(cmd, "%s", partitionsDescribed(got.Partitions))
+			a := newOutput(cmd, "%s", summarisePartitions(got.Partitions))
 			named := len(sel.Topics) > 0 || sel.Regex != ""
 			addPartitions(a, got.Partitions, named)
 			addTopics(a, got.Topics, got.LeftOut, named || len(got.Partitions) == 0)
 			addWarnings(a, got.Warnings)
 			if !named && len(got.Partitions) > 0 {
-				a.hint("every partition, and the topics that are excluded")
+				a.wideHint("every partition, and the topics that are excluded")
 			}
-			return a.print()
+			return a.flush()
 		}),
 	}
-	to.flags(cmd)
-	sel.flags(cmd, false)
-	groups.flags(cmd)
+	to.register(cmd)
+	sel.register(cmd, false)
+	groups.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd
 }
 
-// partitionsDescribed sums up the states and the lag.
-func partitionsDescribed(ps []control.Partition) (t problem.Text) {
+// summarisePartitions returns a summary of the partitions' states and their total lag.
+func summarisePartitions(ps []control.Partition) (t problem.Text) {
 	if len(ps) == 0 {
 		return problem.Say("Nothing is mirrored.")
 	}
@@ -128,14 +128,14 @@ func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 			known, lag = known+1, lag+p.Lag
 		}
 	}
-	s := fmt.Sprintf("%s: %s.", partitionsOf(topics), states(count))
+	s := fmt.Sprintf("%s: %s.", formatPartitionCount(topics), formatStates(count))
 	switch {
 	case len(ps) == 1:
-		s = fmt.Sprintf("Partition %s is %s.", nameOf(ps[0]), ps[0].State)
+		s = fmt.Sprintf("Partition %s is %s.", partitionName(ps[0]), ps[0].State)
 	case len(count) == 1:
-		s = fmt.Sprintf("%s are %s.", partitionsOf(topics), ps[0].State)
+		s = fmt.Sprintf("%s are %s.", formatPartitionCount(topics), ps[0].State)
 	}
-	if idle > 0 { // the state alone would pass for good news
+	if idle > 0 { // The state MIRRORING alone would wrongly suggest that these partitions are being copied.
 		s = t.Commands.Sprintf("%s, but nothing is heard from the source for %s; %s says why.",
 			strings.TrimSuffix(s, "."), plural.Of(idle, "partition"), problem.Run("status"))
 	}
@@ -152,11 +152,11 @@ func partitionsDescribed(ps []control.Partition) (t problem.Text) {
 	return t
 }
 
-// addTopics adds the topics that are not mirrored. Those that are excluded are no trouble, so they are only added if
-// they were asked for.
-func addTopics(a *answer, ts []control.UnmirroredTopic, unlisted int, asked bool) {
+// addTopics adds the topics that are not mirrored to the output. Topics that are excluded on purpose are not a problem, so they are added
+// only with showExcluded or --wide.
+func addTopics(a *textOutput, ts []control.UnmirroredTopic, unlisted int, showExcluded bool) {
 	var rows []table.Row
-	var failed, excluded alike
+	var failed, excluded remarkList
 	for _, t := range ts {
 		why := t.Text
 		a.commands.Add(stored.Topic(why, t.Mirror, t.Topic, t.State, t.Reason)...)
@@ -164,26 +164,26 @@ func addTopics(a *answer, ts []control.UnmirroredTopic, unlisted int, asked bool
 		why = fmt.Sprintf("%s (%s)", why, strings.TrimSuffix(t.State+", "+t.Reason, ", "))
 		if t.State != stateExcluded {
 			failed.add("topic "+t.Topic, why)
-		} else if asked {
+		} else if showExcluded {
 			excluded.add("topic "+t.Topic, why)
 		}
 	}
 	if a.wide {
 		a.table(table.Row{"mirror", "topic not mirrored", "state", "reason", "why"}, rows, 5)
 	} else {
-		a.listAlike(markBad, failed)
-		a.listAlike(markWarning, excluded)
+		a.listRemarks(iconBad, failed)
+		a.listRemarks(iconWarning, excluded)
 	}
 	if unlisted > 0 {
-		a.say("%d more topics are not mirrored.", unlisted)
+		a.printf("%d more topics are not mirrored.", unlisted)
 	}
 }
 
-// stateExcluded is the state of a topic that is left out on purpose.
+// stateExcluded is the admin API's state for a topic that is excluded from mirroring on purpose.
 const stateExcluded = "EXCLUDED"
 
-func addWarnings(a *answer, ws []control.Warning) {
-	var all alike
+func addWarnings(a *textOutput, ws []control.Warning) {
+	var all remarkList
 	for _, w := range ws {
 		a.commands.Add(stored.Warning(w.Text, w.Mirror, w.Kind)...)
 		switch {
@@ -192,32 +192,34 @@ func addWarnings(a *answer, ws []control.Warning) {
 		case w.Mirror != "":
 			all.add("mirror "+w.Mirror, w.Text)
 		default:
-			a.entry(markWarning, w.Text)
+			a.entry(iconWarning, w.Text)
 		}
 	}
-	a.listAlike(markWarning, all)
+	a.listRemarks(iconWarning, all)
 }
 
-// addPartitions adds the partitions that need attention or lag, the worst first. If they were named, it adds all.
-func addPartitions(a *answer, ps []control.Partition, named bool) {
+// addPartitions adds the partitions that need attention or that lag to the output, the worst first. It adds all partitions if named is
+// true, which means that the user selected their topics explicitly.
+func addPartitions(a *textOutput, ps []control.Partition, named bool) {
 	unusual := func(p control.Partition) bool {
-		// A partition is unusual if it has an error or waits for something, or is neither being mirrored nor failed over. It is
-		// then listed first, and even without lag.
+		// A partition is unusual if it has an error, waits for something, or is neither MIRRORING nor STOPPED. Unusual partitions are
+		// listed first, even if they have no lag.
 		usualState := p.State == epoch.StateMirroring || p.State == epoch.StateStopped
 		return needsAttention(p) || !usualState
 	}
-	var remarks alike
+	var remarks remarkList
 	for _, p := range ps {
 		if len(ps) == 1 {
-			remarks.add(nameOf(p), a.commands.Keep(notes(p)))
+			remarks.add(partitionName(p), a.commands.AddFrom(partitionRemarks(p)))
 			continue
 		}
-		// Partitions with one cause share an entry, so it leaves out what differs only by count or topic.
+		// Partitions with the same remark share one list entry. So the remark omits the details that differ between partitions with the
+		// same problem: counts and the topic's name.
 		p.Retries = 0
 		if p.Error != "" {
 			p.Truncation = nil
 		}
-		remarks.add(nameOf(p), a.commands.Keep(notesWith(p, problem.Run("diverged list"))))
+		remarks.add(partitionName(p), a.commands.AddFrom(partitionRemarksWith(p, problem.Run("diverged list"))))
 	}
 	if !named && !a.wide {
 		rank := func(p control.Partition) int64 {
@@ -236,9 +238,9 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 	rows := make([]table.Row, 0, len(ps))
 	for _, p := range ps {
 		rows = append(rows, table.Row{
-			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), lagOf(p), p.State,
+			p.Mirror, p.Topic, p.Partition, num(p.SourceOffset), num(p.DestinationOffset), formatLag(p), p.State,
 			num(p.LME), num(p.LMO), num(p.SourceEpoch) + " / " + num(p.DestinationEpoch) + " / " + num(p.ShownEpoch),
-			a.commands.Keep(notes(p)),
+			a.commands.AddFrom(partitionRemarks(p)),
 		})
 	}
 	short := []int{1, 2, 3, 4, 5, 6}
@@ -251,15 +253,15 @@ func addPartitions(a *answer, ps []control.Partition, named bool) {
 	default:
 		a.table(columns(header, short), columnsOf(rows, short))
 	}
-	a.listAlike(markWarning, remarks)
+	a.listRemarks(iconWarning, remarks)
 }
 
-// notes describes a partition's pending change, the reasons for its waiting, and its error.
-func notes(p control.Partition) problem.Text {
-	return notesWith(p, problem.Run("diverged --topic", p.Topic))
+// partitionRemarks returns the text that is shown next to a partition: its pending state change, what it waits for, and its error.
+func partitionRemarks(p control.Partition) problem.Text {
+	return partitionRemarksWith(p, problem.Run("diverged --topic", p.Topic))
 }
 
-func notesWith(p control.Partition, showCut problem.Command) problem.Text {
+func partitionRemarksWith(p control.Partition, showDiverged problem.Command) problem.Text {
 	var commands problem.Commands
 	var out []string
 	if p.Unselected {
@@ -279,9 +281,9 @@ func notesWith(p control.Partition, showCut problem.Command) problem.Text {
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
 	if c := p.Truncation; c != nil && c.End > max(c.From, c.Same) {
-		out = append(out, commands.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showCut))
+		out = append(out, commands.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showDiverged))
 	}
-	if isLate(p) {
+	if hasLateRecords(p) {
 		out = append(out, commands.Sprintf("the source has %s beyond the failover: %s",
 			plural.Of(p.Diverged.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
 	}
@@ -295,33 +297,33 @@ func notesWith(p control.Partition, showCut problem.Command) problem.Text {
 		out = append(out, "values of keys may be missing until it has been mirrored once more, which a failback does")
 	}
 	if p.TxnStall != nil {
-		out = append(out, heldNotes(p.TxnStall))
+		out = append(out, describeBlockingTxns(p.TxnStall))
 	}
 	if p.Retries > 0 {
 		out = append(out, fmt.Sprintf("tried again %s", plural.Of(p.Retries, "time")))
 	}
 	if p.Error != "" && slices.Contains([]ledger.State{epoch.StateFailed, epoch.StateStopped, "UNREADABLE"}, p.State) {
-		out = append(out, commands.Keep(aboutFailure(p.Error, p.Mirror, p.Topic)))
+		out = append(out, commands.Keep(failureText(p.Error, p.Mirror, p.Topic)))
 	} else if p.Error != "" {
 		out = append(out, p.Error)
 	}
 	if p.Refused != "" {
-		out = append(out, commands.Sprintf("the failback was refused: %s", aboutFailure(p.Refused, p.Mirror, p.Topic)))
+		out = append(out, commands.Sprintf("the failback was refused: %s", failureText(p.Refused, p.Mirror, p.Topic)))
 	}
 	return problem.Text{Words: strings.Join(out, "; "), Commands: commands}
 }
 
-func isLate(p control.Partition) bool { return p.Diverged != nil && p.Diverged.Offsets > 0 }
+func hasLateRecords(p control.Partition) bool { return p.Diverged != nil && p.Diverged.Offsets > 0 }
 
-func lagOf(p control.Partition) string {
+func formatLag(p control.Partition) string {
 	if p.LagUnknown {
 		return unknown
 	}
 	return num(p.Lag)
 }
 
-// heldNotes names the source's transactions that hold a partition back.
-func heldNotes(h *ledger.TxnStall) string {
+// describeBlockingTxns describes the open transactions on the source that block the mirroring of a partition.
+func describeBlockingTxns(h *ledger.TxnStall) string {
 	var txns []string
 	for i, t := range h.Transactions {
 		if i == 3 {

@@ -15,16 +15,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// groupFlags choose consumer groups.
+// groupFlags holds the flags that make `lockstep describe` show the offsets of consumer groups, and that select the groups.
 type groupFlags struct {
-	on    bool
-	names []string
-	regex string
+	enabled bool
+	names   []string
+	regex   string
 }
 
-func (g *groupFlags) flags(cmd *cobra.Command) {
+func (g *groupFlags) register(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&g.on, "groups", false, "describe the offsets of consumer groups instead")
+	f.BoolVar(&g.enabled, "groups", false, "describe the offsets of consumer groups instead")
 	f.StringArrayVarP(&g.names, "group", "g", nil, "with --groups: a group; repeat it for several")
 	f.StringVar(&g.regex, "group-regex", "", "with --groups: groups whose whole name matches this RE2 expression")
 }
@@ -45,23 +45,23 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 	if asJSON {
 		return printJSON(cmd.OutOrStdout(), got)
 	}
-	away, err := sourcesAway(cmd, c, q.Get("mirror"))
+	away, err := unreachableSourceWarnings(cmd, c, q.Get("mirror"))
 	if err != nil {
 		return err
 	}
-	a := newAnswer(cmd, "%s", groupsDescribed(got.Groups, len(away) > 0))
-	// With --wide, or if groups or topics were named, the table has every offset. Otherwise it has only those that are out of
-	// step, which Lockstep has not carried over from the source. The many others would bury them.
+	a := newOutput(cmd, "%s", summariseGroupOffsets(got.Groups, len(away) > 0))
+	// The table lists every offset if the user gave --wide, or selected groups or topics. Otherwise it lists only the offsets that Lockstep
+	// has not copied from the source, which would be hard to find among the many synced offsets.
 	groupsNamed := g.regex != "" || len(g.names) > 0
-	named := a.wide || groupsNamed || namesTopics(q)
+	named := a.wide || groupsNamed || selectsTopics(q)
 	header := table.Row{"mirror", "group", "topic", "partition", "source offset", "offset here", "epoch", "lag", "state", "age", "notes"}
 	var rows []table.Row
-	var failures alike
+	var failures remarkList
 	for i := range got.Groups {
 		if r := &got.Groups[i]; named || outOfStep(r) {
 			rows = append(rows, table.Row{
 				r.Mirror, r.Group, r.Topic, num(r.Partition), num(r.SourceOffset),
-				num(r.DestinationOffset), num(r.Epoch), num(r.Lag), r.State, age(r.AgeSeconds), r.Error,
+				num(r.DestinationOffset), num(r.Epoch), num(r.Lag), r.State, formatAge(r.AgeSeconds), r.Error,
 			})
 			failures.add("group "+problem.Quoted(r.Group), r.Error)
 		}
@@ -76,24 +76,24 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 		a.table(columns(header, short), columnsOf(rows, short))
 	}
 	if !a.wide {
-		a.listAlike(markWarning, failures)
+		a.listRemarks(iconWarning, failures)
 	}
-	a.list(markWarning, away)
+	a.list(iconWarning, away)
 	if len(rows) < len(got.Groups) {
-		a.hint("every offset")
+		a.wideHint("every offset")
 	}
-	return a.print()
+	return a.flush()
 }
 
-// namesTopics reports whether a query selects topics, by name or by an expression.
-func namesTopics(q url.Values) bool { return q.Has("topic") || q.Has("regex") }
+// selectsTopics reports whether a query selects topics, by name or by a regular expression.
+func selectsTopics(q url.Values) bool { return q.Has("topic") || q.Has("regex") }
 
 func outOfStep(g *control.Group) bool {
 	return g.State != mirror.GroupSynced.String() && g.State != mirror.GroupStopped.String()
 }
 
-// groupsDescribed sums up the offsets of describe --groups.
-func groupsDescribed(offsets []control.Group, sourceAway bool) string {
+// summariseGroupOffsets returns the first sentence of `describe --groups`, which says how many groups' offsets are in sync with the source.
+func summariseGroupOffsets(offsets []control.Group, sourceUnreachable bool) string {
 	all := map[string]bool{}
 	mirrored := map[string]bool{}
 	out := map[string]bool{}
@@ -108,23 +108,23 @@ func groupsDescribed(offsets []control.Group, sourceAway bool) string {
 		}
 	}
 	switch {
-	case len(all) == 0 && sourceAway:
+	case len(all) == 0 && sourceUnreachable:
 		return "The groups' offsets are not known."
 	case len(all) == 0:
 		return "No offsets of groups are known here: none are committed on the source for the partitions that this instance mirrors, or the " +
 			"source has not answered since this instance took them over. Offsets that are committed on the destination stay."
 	case len(mirrored) == 0:
 		return "The topics are failed over, so the offsets of " + plural.Of(len(all), "group") + " no longer follow the source."
-	case sourceAway:
+	case sourceUnreachable:
 		return fmt.Sprintf("When the source was last heard, %d of %s had offsets that were in step with it.",
 			len(mirrored)-len(out), plural.Of(len(mirrored), "group"))
 	}
-	return inStep(len(mirrored)-len(out), len(out)) + ", in the partitions that this instance mirrors."
+	return describeSyncedGroups(len(mirrored)-len(out), len(out)) + ", in the partitions that this instance mirrors."
 }
 
-// sourcesAway returns a warning for each source that doesn't answer. The list of groups may then be incomplete, because
-// an instance that began to mirror during the outage knows none.
-func sourcesAway(cmd *cobra.Command, c *admin.Client, name string) (warnings []string, _ error) {
+// unreachableSourceWarnings returns a warning for each mirror whose source is unreachable. The list of groups may then be incomplete,
+// because an instance that began to mirror during the outage has not read any group from the source.
+func unreachableSourceWarnings(cmd *cobra.Command, c *admin.Client, name string) (warnings []string, _ error) {
 	var got struct {
 		Mirrors []control.MirrorStatus `json:"mirrors"`
 	}
@@ -143,8 +143,8 @@ func sourcesAway(cmd *cobra.Command, c *admin.Client, name string) (warnings []s
 	return warnings, nil
 }
 
-// age formats a number of seconds, or returns "-" for never.
-func age(s float64) string {
+// formatAge formats an age in seconds. A negative age means "never", and is formatted as "-".
+func formatAge(s float64) string {
 	if s < 0 {
 		return "-"
 	}

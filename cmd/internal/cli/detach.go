@@ -35,15 +35,18 @@ that are ready, and names the others. If it is interrupted, run it again or undo
 
 Exit codes: 0 done or ready, 1 failed or not ready, 2 wrong usage.`
 
-// detachQuiet is the least time between two lines of progress without --wide.
-const detachQuiet = 2 * time.Second
+// detachProgressInterval is the minimum time between two progress lines of a detach. It doesn't apply with --wide.
+const detachProgressInterval = 2 * time.Second
 
+// detachFlags holds the flags of `lockstep detach` and `lockstep detach table`. Its methods run the detach and print the result.
 type detachFlags struct {
 	partitionFlags
 	options             detach.Options
 	check, undo, asJSON bool
-	swapped             bool   // set by session: Lockstep verifies clients of the cluster that gets the topics
-	brokers             string // set by session: that cluster's bootstrap addresses
+	// swapsLogins is true if Lockstep swaps clients' logins at the cluster on which the topics are detached. withSession sets it.
+	swapsLogins bool
+	// brokers lists the bootstrap addresses of the cluster on which the topics are detached. withSession sets it.
+	brokers string
 }
 
 func detachCommand() *cobra.Command {
@@ -51,25 +54,25 @@ func detachCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "detach", Short: "Hand topics over to the brokers, so that clients need no proxy", Long: detachLong, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if !d.check && !d.named() {
+			if !d.check && !d.hasSelection() {
 				return &usageError{errors.New("name the topics with --topic, --regex or --all, or look at all of them with --check")}
 			}
 			var mu sync.Mutex
 			wide, _ := cmd.Flags().GetBool("wide")
-			next := time.Now().Add(detachQuiet)
+			next := time.Now().Add(detachProgressInterval)
 			d.options.Progress = func(step string) {
 				mu.Lock()
 				defer mu.Unlock()
 				if wide || time.Now().After(next) {
 					fmt.Fprintln(cmd.ErrOrStderr(), step)
-					next = time.Now().Add(detachQuiet)
+					next = time.Now().Add(detachProgressInterval)
 				}
 			}
-			return d.session(cmd, d.run)
+			return d.withSession(cmd, d.run)
 		},
 	}
 	configFlag(cmd, &d.config)
-	d.sel.flags(cmd, true)
+	d.sel.register(cmd, true)
 	jsonFlag(cmd, &d.asJSON)
 	wideFlag(cmd)
 	f := cmd.Flags()
@@ -92,21 +95,21 @@ func detachCommand() *cobra.Command {
 	return cmd
 }
 
-// session calls f with the selected partitions.
-func (d *detachFlags) session(
+// withSession opens a detach session on the cluster that the clients use, and calls f with the session and the selected partitions.
+func (d *detachFlags) withSession(
 	cmd *cobra.Command,
 	f func(context.Context, *cobra.Command, *detach.Session, []*ledger.Partition) error,
 ) (err error) {
-	d.role = inUse
+	d.defaultCluster = clusterWithClients
 	var c *config.Config
 	c, d.options.Destination, err = d.load(cmd.Context())
 	if err != nil {
 		return err
 	}
-	d.swapped = swapsAtDestination(c)
+	d.swapsLogins = swapsAtDestination(c)
 	d.brokers = strings.Join(c.Destination.Bootstrap, ",")
 	return detach.With(cmd.Context(), d.options, func(ctx context.Context, s *detach.Session) error {
-		parts, err := d.choose(s.Partitions())
+		parts, err := d.filter(s.Partitions())
 		if err != nil {
 			return err
 		}
@@ -142,17 +145,17 @@ func (d *detachFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 	if !d.check {
 		reports, err = change(ctx, reports)
 		if err != nil {
-			return problem.Errorf("%w\n%s", err, d.unfinished())
+			return problem.Errorf("%w\n%s", err, d.unfinishedAdvice())
 		}
 	}
 	ready := detach.Ready(reports)
 	if err := d.print(cmd, reports, ready); err != nil || ready {
 		return err
 	}
-	return &saidError{exitFailed}
+	return &reportedError{exitFailed}
 }
 
-func (d *detachFlags) unfinished() problem.Text {
+func (d *detachFlags) unfinishedAdvice() problem.Text {
 	if d.undo {
 		return problem.Say("The undo is not finished, so move no consumers. Run %s again.", d.suggest("detach --undo"))
 	}
@@ -173,7 +176,7 @@ names the next record to read.
 Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 		Args: cobra.NoArgs,
 	}
-	d.flags(cmd)
+	d.register(cmd)
 	cmd.Flags().Int64Var(&offset, "offset", 0, "print only the brokers' offset for this old offset of one partition")
 	one := func(ctx context.Context, cmd *cobra.Command, s *detach.Session, parts []*ledger.Partition) error {
 		if len(parts) != 1 {
@@ -187,9 +190,9 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("offset") {
-			return d.session(cmd, one)
+			return d.withSession(cmd, one)
 		}
-		return d.session(cmd, printOffsetTable)
+		return d.withSession(cmd, printOffsetTable)
 	}
 	return cmd
 }

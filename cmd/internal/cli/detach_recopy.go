@@ -25,6 +25,8 @@ records or groups' offsets that the source lacks.
 
 Exit codes: 0 done or ready, 1 failed or not ready, 2 wrong usage.`
 
+// recopyFlags holds the flags of `lockstep recopy`, which deletes the destination's copies of topics so that Lockstep mirrors them again
+// from the beginning.
 type recopyFlags struct {
 	partitionFlags
 	options         detach.RecopyOptions
@@ -36,7 +38,7 @@ func recopyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "recopy", Short: "Mirror topics again from scratch, to get the source's offsets back", Long: recopyLong, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if !d.shifted && !d.named() {
+			if !d.shifted && !d.hasSelection() {
 				return &usageError{errors.New("name the topics with --shifted, --topic, --regex or --all")}
 			}
 			conf, dest, err := d.load(cmd.Context())
@@ -49,7 +51,7 @@ func recopyCommand() *cobra.Command {
 		},
 	}
 	configFlag(cmd, &d.config)
-	d.sel.flags(cmd, true)
+	d.sel.register(cmd, true)
 	jsonFlag(cmd, &d.asJSON)
 	wideFlag(cmd)
 	f := cmd.Flags()
@@ -62,7 +64,7 @@ func recopyCommand() *cobra.Command {
 }
 
 func (d *recopyFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Session, conf *config.Config) error {
-	parts, err := d.choose(s.Partitions())
+	parts, err := d.filter(s.Partitions())
 	if err != nil {
 		return err
 	}
@@ -93,7 +95,7 @@ func (d *recopyFlags) run(ctx context.Context, cmd *cobra.Command, s *detach.Ses
 	if err := d.print(cmd, results, ready); err != nil || ready {
 		return err
 	}
-	return &saidError{exitFailed}
+	return &reportedError{exitFailed}
 }
 
 func (d *recopyFlags) print(cmd *cobra.Command, results []*detach.Recopy, ready bool) error {
@@ -101,7 +103,7 @@ func (d *recopyFlags) print(cmd *cobra.Command, results []*detach.Recopy, ready 
 		return printJSON(cmd.OutOrStdout(), map[string]any{"ready": ready, "topics": results})
 	}
 	var done, left []string
-	var obstacles alike
+	var obstacles remarkList
 	for _, r := range results {
 		if len(r.Obstacles) == 0 {
 			done = append(done, r.Topic)
@@ -112,26 +114,26 @@ func (d *recopyFlags) print(cmd *cobra.Command, results []*detach.Recopy, ready 
 			obstacles.add(r.Topic, text)
 		}
 	}
-	var a *answer
+	var a *textOutput
 	switch {
 	case len(results) == 0:
-		a = newAnswer(cmd, "Nothing to copy again: no topic's offsets have shifted.")
+		a = newOutput(cmd, "Nothing to copy again: no topic's offsets have shifted.")
 	case d.options.Check && ready:
-		a = newAnswer(cmd, "Ready to copy %s again: %s.", plural.Of(len(done), "topic"), someOf(done))
+		a = newOutput(cmd, "Ready to copy %s again: %s.", plural.Of(len(done), "topic"), listSome(done))
 	case d.options.Check || len(done) == 0:
-		a = newAnswer(cmd, "Not ready to copy %s again. Nothing was changed.", someOf(left))
+		a = newOutput(cmd, "Not ready to copy %s again. Nothing was changed.", listSome(left))
 	case ready:
-		a = newAnswer(cmd, "Lockstep copies %s again.", someOf(done))
+		a = newOutput(cmd, "Lockstep copies %s again.", listSome(done))
 	default:
-		a = newAnswer(cmd, "Lockstep copies %s again, but not %s.", someOf(done), someOf(left))
+		a = newOutput(cmd, "Lockstep copies %s again, but not %s.", listSome(done), listSome(left))
 	}
 	for _, r := range results {
 		a.commands.Add(r.Commands...)
 	}
-	a.listAlike(markBad, obstacles)
+	a.listRemarks(iconBad, obstacles)
 	if len(done) > 0 && !d.options.Check {
-		a.say("A failover would lose records until the copy has caught up. This shows how far it is:")
+		a.printf("A failover would lose records until the copy has caught up. This shows how far it is:")
 		a.command(problem.Run("status"))
 	}
-	return a.print()
+	return a.flush()
 }

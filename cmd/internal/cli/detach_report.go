@@ -16,46 +16,52 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// detachSummary sorts the reports of one command.
+// detachSummary is the summary of the per-topic reports of one `lockstep detach`. It groups the topics by outcome, so that the command can
+// print its result and the next steps.
 type detachSummary struct {
-	kept, translated, left []string // topics
-	jumping                []string // those of kept whose older records have other offsets at the brokers
-	waits                  int      // partitions
-	groups                 []string // that could skip records at the brokers
-	detached, unfinished   bool     // all topics are, and any is
+	// These list the topics that keep their offsets, the topics whose offsets are translated, and the topics that an obstacle blocks.
+	offsetsKept, translated, blocked []string
+	// shifted lists the topics in offsetsKept whose records from before the detach have different offsets at the brokers.
+	shifted []string
+	// waitingPartitions counts the partitions in which offsets that are stored outside of groups may not be valid at the brokers yet.
+	waitingPartitions int
+	groups            []string // groups that could skip records at the brokers
+	// allDetached is true if every topic is detached. anyUnfinished is true if the detach or undo of some topic is unfinished.
+	allDetached, anyUnfinished bool
 }
 
 func summariseDetach(reports []*detach.Report) detachSummary {
-	s := detachSummary{detached: true}
+	s := detachSummary{allDetached: true}
 	for _, r := range reports {
 		switch {
 		case len(r.Obstacles) > 0:
-			s.left = append(s.left, r.Topic)
+			s.blocked = append(s.blocked, r.Topic)
 		case r.KeepsOffsets:
-			s.kept = append(s.kept, r.Topic)
+			s.offsetsKept = append(s.offsetsKept, r.Topic)
 			if r.Jumps {
-				s.jumping = append(s.jumping, r.Topic)
+				s.shifted = append(s.shifted, r.Topic)
 			}
 		default:
 			s.translated = append(s.translated, r.Topic)
 		}
-		s.waits += len(r.Waits)
+		s.waitingPartitions += len(r.Waits)
 		for _, w := range r.GroupWaits {
 			s.groups = append(s.groups, w.Group)
 		}
-		s.detached = s.detached && r.State == ledger.Detached && !r.Unfinished
-		s.unfinished = s.unfinished || r.Unfinished
+		s.allDetached = s.allDetached && r.State == ledger.Detached && !r.Unfinished
+		s.anyUnfinished = s.anyUnfinished || r.Unfinished
 	}
 	s.groups = slices.Compact(slices.Sorted(slices.Values(s.groups)))
 	return s
 }
 
-// offsets says which of the topics that no client has to stop for keep their old offsets.
-func (s detachSummary) offsets() string {
-	same := len(s.kept) - len(s.jumping)
-	jump := "The older records of " + someOf(s.jumping) + " have other offsets at the brokers"
+// describeOffsets returns a sentence about the topics that are detached while their clients keep running. The sentence says which of these
+// topics have the same offsets at the brokers as through Lockstep.
+func (s detachSummary) describeOffsets() string {
+	same := len(s.offsetsKept) - len(s.shifted)
+	jump := "The older records of " + listSome(s.shifted) + " have other offsets at the brokers"
 	switch {
-	case len(s.jumping) == 0:
+	case len(s.shifted) == 0:
 		return "The offsets of " + plural.Of(same, "topic") + " stay the same."
 	case same == 0:
 		return jump + "."
@@ -63,25 +69,25 @@ func (s detachSummary) offsets() string {
 	return jump + ", and the offsets of " + plural.Of(same, "topic") + " stay the same."
 }
 
-const loginsEndText = "The clients' logins work only through Lockstep, because this cluster has client_logins: swap. " +
+const swappedLoginsWarning = "The clients' logins work only through Lockstep, because this cluster has client_logins: swap. " +
 	"Give each client its login at this cluster together with the brokers' address (docs/how-to/logins.md)"
 
 func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready bool) error {
-	loginsEnd := d.swapped && !d.undo
+	loginsEnd := d.swapsLogins && !d.undo
 	if d.asJSON {
 		result := map[string]any{"ready": ready, "topics": reports}
 		if loginsEnd {
-			result["warnings"] = []string{loginsEndText}
+			result["warnings"] = []string{swappedLoginsWarning}
 		}
 		return printJSON(cmd.OutOrStdout(), result)
 	}
 	s := summariseDetach(reports)
-	result := d.result(s)
+	result := d.headline(s)
 	if len(s.groups) > 0 {
 		result += " " + plural.Of(len(s.groups), "group") + " could skip records at the brokers."
 	}
-	a := newAnswer(cmd, "%s", result)
-	var obstacles, warnings alike
+	a := newOutput(cmd, "%s", result)
+	var obstacles, warnings remarkList
 	for _, r := range reports {
 		a.commands.Add(r.Commands...)
 		for _, text := range r.Obstacles {
@@ -97,101 +103,101 @@ func (d *detachFlags) print(cmd *cobra.Command, reports []*detach.Report, ready 
 			warnings.add(r.Topic, differenceText(r))
 		}
 	}
-	a.listAlike(markBad, obstacles)
-	d.addGroupWaits(a, reports)
-	a.listAlike(markWarning, warnings)
+	a.listRemarks(iconBad, obstacles)
+	d.addGroupWarnings(a, reports)
+	a.listRemarks(iconWarning, warnings)
 	if loginsEnd {
-		a.entry(markWarning, loginsEndText)
+		a.entry(iconWarning, swappedLoginsWarning)
 	}
-	d.nextSteps(a, s)
+	d.addNextSteps(a, s)
 	if !a.wide {
-		a.hint("each partition and group")
-		return a.print()
+		a.wideHint("each partition and group")
+		return a.flush()
 	}
 	for _, r := range reports {
 		d.printTopic(a, r)
 	}
-	return a.print()
+	return a.flush()
 }
 
-func (d *detachFlags) result(s detachSummary) string {
+func (d *detachFlags) headline(s detachSummary) string {
 	verb := "detach"
-	done := len(s.kept) + len(s.translated)
+	done := len(s.offsetsKept) + len(s.translated)
 	if d.undo {
 		verb = "undo"
 	}
 	switch {
-	case len(s.left) > 0 && !d.check && done > 0:
+	case len(s.blocked) > 0 && !d.check && done > 0:
 		return fmt.Sprintf("The %s is done for %s, and not for %s. Remove what is in the way, and run the command again.",
-			verb, plural.Of(done, "topic"), someOf(s.left))
-	case len(s.left) > 0:
+			verb, plural.Of(done, "topic"), listSome(s.blocked))
+	case len(s.blocked) > 0:
 		return "Ready to " + verb + ": no."
 	case d.undo && d.check:
 		return "Ready to undo: yes."
 	case d.undo:
 		return "Undone: consumers must use Lockstep's address for " + plural.Of(done, "topic") + " again."
-	case s.detached && len(s.translated) > 0:
+	case s.allDetached && len(s.translated) > 0:
 		return "Detached: " + plural.Of(done, "topic") + "."
-	case s.detached && s.waits > 0:
+	case s.allDetached && s.waitingPartitions > 0:
 		return fmt.Sprintf("Detached: %s. %s Offsets that are stored outside of groups may not hold yet in %s.",
-			plural.Of(done, "topic"), s.offsets(), plural.Of(s.waits, "partition"))
-	case s.detached:
-		return "Detached: " + plural.Of(done, "topic") + ". " + s.offsets()
+			plural.Of(done, "topic"), s.describeOffsets(), plural.Of(s.waitingPartitions, "partition"))
+	case s.allDetached:
+		return "Detached: " + plural.Of(done, "topic") + ". " + s.describeOffsets()
 	case len(s.translated) == 0:
-		return "Ready to detach: yes. No client has to stop. " + s.offsets()
+		return "Ready to detach: yes. No client has to stop. " + s.describeOffsets()
 	}
-	return "Ready to detach: yes. The offsets of " + someOf(s.translated) + " change, so keep their consumers stopped."
+	return "Ready to detach: yes. The offsets of " + listSome(s.translated) + " change, so keep their consumers stopped."
 }
 
-func (d *detachFlags) nextSteps(a *answer, s detachSummary) {
+func (d *detachFlags) addNextSteps(a *textOutput, s detachSummary) {
 	groups, consumers := "groups", "the consumers"
 	if len(s.groups) > 0 {
 		groups = "the groups that are not named above"
 		consumers = "the consumers of the groups that are not named above"
 	}
 	switch {
-	case s.unfinished:
-		a.say("%s", d.unfinished())
+	case s.anyUnfinished:
+		a.printf("%s", d.unfinishedAdvice())
 		return
-	case d.undo, d.check && !s.detached:
+	case d.undo, d.check && !s.allDetached:
 		return
-	case len(s.kept) > 0 && s.waits+len(s.groups) > 0:
-		a.say("Producers and %s can move to the brokers' address now, one restart at a time. "+
+	case len(s.offsetsKept) > 0 && s.waitingPartitions+len(s.groups) > 0:
+		a.printf("Producers and %s can move to the brokers' address now, one restart at a time. "+
 			"Move Kafka Streams, Connect, Flink and others that store offsets when this names no partition of theirs:", groups)
 		a.command(d.suggest("detach --check"))
-	case len(s.kept) > 0:
-		a.say("Restart the clients with the brokers' address, one by one. " +
+	case len(s.offsetsKept) > 0:
+		a.printf("Restart the clients with the brokers' address, one by one. " +
 			"Let one that stores offsets itself take a checkpoint first. This shows who is left:")
 		a.command(problem.Run("status"))
 	}
 	if len(s.translated) == 0 {
 		return
 	}
-	a.say("The offsets of %s have changed. Start %s at the brokers' address. "+
+	a.printf("The offsets of %s have changed. Start %s at the brokers' address. "+
 		"Before that, delete the state directories of Kafka Streams, and translate offsets that are stored outside of groups:",
-		someOf(s.translated), consumers)
+		listSome(s.translated), consumers)
 	a.command(d.suggest("detach table"))
 	if d.options.Rewrite && !d.check {
-		a.say("Look-ups by time find nothing until the brokers have removed the old segments, by default within 5 minutes.")
+		a.printf("Look-ups by time find nothing until the brokers have removed the old segments, by default within 5 minutes.")
 	}
 }
 
-func waitText(a *answer, w detach.Wait) string {
+func waitText(a *textOutput, w detach.Wait) string {
 	switch {
 	case len(w.Readers) > 0:
 		quoted := make([]string, len(w.Readers))
 		for i, id := range w.Readers {
 			quoted[i] = problem.Name(id, len(id))
 		}
-		return "keep " + someOf(quoted) + " running until it has read the records from before the detach"
+		return "keep " + listSome(quoted) + " running until it has read the records from before the detach"
 	case w.NeedsRecord:
 		return "it needs a new record, because none has been written since the detach; write one if no producer will"
 	}
 	return a.commands.Sprintf("instance %s has not told who reads through it; if %s shows it as gone, start it or forget it",
-		someOf(w.Instances), problem.Run("instances"))
+		listSome(w.Instances), problem.Run("instances"))
 }
 
-func meaningOf(kind detach.Kind) string {
+func describeKind(kind detach.Kind) string {
 	return map[detach.Kind]string{
 		detach.Own:      "Lockstep's filler, or its JSON with key lockstep.span.N",
 		detach.Copies:   "records a second time",
@@ -201,11 +207,12 @@ func meaningOf(kind detach.Kind) string {
 	}[kind]
 }
 
-// differenceText is the same for topics with the same kinds of differences.
+// differenceText describes the extra records and headers that a consumer gets if it reads a topic directly from the brokers. Topics with
+// the same kinds of differences get the same text.
 func differenceText(r *detach.Report) string {
 	var kinds []string
 	for _, d := range r.Differences {
-		kinds = append(kinds, meaningOf(d.Kind))
+		kinds = append(kinds, describeKind(d.Kind))
 	}
 	slices.Sort(kinds)
 	if len(kinds) == 0 {
@@ -214,9 +221,9 @@ func differenceText(r *detach.Report) string {
 	return "a reader that begins at the start at the brokers also gets " + strings.Join(slices.Compact(kinds), "; ")
 }
 
-func (d *detachFlags) printTopic(a *answer, r *detach.Report) {
-	a.gap()
-	a.say("Topic %s is %s.", r.Topic, r.State)
+func (d *detachFlags) printTopic(a *textOutput, r *detach.Report) {
+	a.blankLine()
+	a.printf("Topic %s is %s.", r.Topic, r.State)
 	var rows []table.Row
 	for p, from := range r.SameFrom {
 		rows = append(rows, table.Row{p, from})
@@ -225,7 +232,7 @@ func (d *detachFlags) printTopic(a *answer, r *detach.Report) {
 	switch {
 	case r.Same == nil:
 	case *r.Same:
-		a.say("Readers at the brokers get exactly the records that Lockstep shows.")
+		a.printf("Readers at the brokers get exactly the records that Lockstep shows.")
 	default:
 		printDifferences(a, r)
 	}
@@ -235,25 +242,25 @@ func (d *detachFlags) printTopic(a *answer, r *detach.Report) {
 			rows = append(rows, table.Row{m.Group, o.Partition, o.Old, o.New})
 		}
 	}
-	// A rewrite that is still to come changes the new offsets.
+	// The groups' new offsets are not shown while a rewrite is pending, because the rewrite will change them.
 	if !d.options.Rewrite || len(r.Differences) == 0 {
 		a.table(table.Row{"group", "partition", "through Lockstep", "at the brokers"}, rows)
 	}
 }
 
-func printDifferences(a *answer, r *detach.Report) {
+func printDifferences(a *textOutput, r *detach.Report) {
 	var rows []table.Row
 	for _, d := range r.Differences {
 		until := "no time limit"
 		if d.Until != nil {
 			until = d.Until.Format("2006-01-02 15:04 MST")
 		}
-		rows = append(rows, table.Row{d.Partition, d.Kind, meaningOf(d.Kind), d.Records, fmt.Sprintf("%d-%d", d.First, d.Last), until})
+		rows = append(rows, table.Row{d.Partition, d.Kind, describeKind(d.Kind), d.Records, fmt.Sprintf("%d-%d", d.First, d.Last), until})
 	}
-	a.say("Readers at the brokers get more than Lockstep shows:")
+	a.printf("Readers at the brokers get more than Lockstep shows:")
 	a.table(table.Row{"partition", "kind", "what", "records", "brokers' offsets", "until about"}, rows)
 	if r.State == detach.Attached {
-		a.say("%s removes that now, and copies up to %d MiB.",
+		a.printf("%s removes that now, and copies up to %d MiB.",
 			problem.Run("detach --rewrite --topic", r.Topic), (r.RewriteBytes+1<<20-1)>>20)
 	}
 }

@@ -51,7 +51,7 @@ func TestDetachSaysThatSwappedLoginsEnd(t *testing.T) {
 			var out strings.Builder
 			cmd := detachCommand()
 			cmd.SetOut(&out)
-			d.swapped = swapsAtDestination(c)
+			d.swapsLogins = swapsAtDestination(c)
 			require.NoError(t, d.print(cmd, nil, true))
 			require.Equal(t, swaps && !d.undo, strings.Contains(out.String(), "logins work only through Lockstep"), out.String())
 		}

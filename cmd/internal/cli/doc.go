@@ -1,3 +1,3 @@
-// Package cli is the command line. Each verb has a file with its name, which follows the name of its subject if it has one, as in
-// repair_late.go.
+// Package cli implements Lockstep's command line. Each verb (subcommand) is in a file that is named after the verb. If the verb belongs to
+// a wider subject, the subject's name comes first, as in repair_late.go.
 package cli

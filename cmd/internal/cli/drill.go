@@ -24,11 +24,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
+// drillFlags holds the flags of `lockstep drill`, which rehearses a failover and a failback on a stand-in topic.
 type drillFlags struct {
-	to    target
+	to    adminFlags
 	parts partitionFlags
 	where verify.Endpoint
-	opts  drill.Options // only the fields that flags set
+	opts  drill.Options // the flags set some fields, and run sets the rest
 	json  bool
 }
 
@@ -49,8 +50,8 @@ instances remove the stand-ins, even if the drill is killed.
 Exit codes: 0 passed, 1 failed, 2 wrong usage.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return d.run(cmd) },
 	}
-	d.to.flags(cmd)
-	d.parts.sel.flags(cmd, true)
+	d.to.register(cmd)
+	d.parts.sel.register(cmd, true)
 	proxyFlags(cmd, &d.where)
 	f := cmd.Flags()
 	f.Lookup("config").Usage = "configuration file"
@@ -82,22 +83,22 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	if err := d.configure(cmd.Context(), conf); err != nil {
 		return err
 	}
-	if len(conf.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0 { // only with a single mirror
+	if len(conf.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0 { // zero_loss is only possible with a single mirror
 		o.Journal = journal.New(journal.Options{Client: dest, Logger: slog.New(slog.DiscardHandler), Changed: func() {}, ReadOnly: true})
 	}
 	api, err := d.to.client(cmd)
 	if err != nil {
 		return err
 	}
-	o.By = whoAmI()
-	o.Command = drillVerbs(api)
-	o.Problems = troublesOf(api, o.Mirror)
+	o.By = userAtHost()
+	o.Command = drillCommandFunc(api)
+	o.Problems = problemsFunc(api, o.Mirror)
 	o.Progress = func(s ledger.DrillStep, commands problem.Commands) {
 		if !d.json {
 			head := fmt.Sprintf("%-6s %-9s %5.1f s  ", map[bool]string{true: "ok", false: "FAILED"}[s.Passed],
 				control.Verb(s.Name).Name(), s.Seconds)
 			fmt.Fprintln(verbatim(cmd.ErrOrStderr()),
-				wrap(head, forPerson(cmd, printable(s.Text), 0, commands...), terminalWidth(cmd.ErrOrStderr())))
+				wrap(head, formatMessage(cmd, printable(s.Text), 0, commands...), terminalWidth(cmd.ErrOrStderr())))
 		}
 	}
 	var res *ledger.DrillResult
@@ -121,10 +122,10 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	case d.json:
 		err = errors.Join(err, printJSON(out, res))
 	default:
-		err = errors.Join(err, newAnswer(cmd, "%s", problem.Text{Words: res.Text, Commands: res.Commands}).print())
+		err = errors.Join(err, newOutput(cmd, "%s", problem.Text{Words: res.Text, Commands: res.Commands}).flush())
 	}
 	if err == nil && !res.Passed {
-		return &saidError{code: exitFailed}
+		return &reportedError{code: exitFailed}
 	}
 	return err
 }
@@ -132,14 +133,15 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 // configure fills in the options that come from the configuration.
 func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 	o := &d.opts
-	sides, err := bothSides(ctx, conf, d.parts.sel.Mirror, d.where)
+	sides, err := comparisonClients(ctx, conf, d.parts.sel.Mirror, d.where)
 	if err != nil {
 		return err
 	}
 	o.Source = sides.Source
 	o.Proxy = sides.Destination
 	o.Mirror = cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
-	if len(d.parts.sel.Topics) == 0 || len(conf.Mirrors) > 1 { // a topic that is named may belong to a wave of the one mirror
+	if len(d.parts.sel.Topics) == 0 || len(conf.Mirrors) > 1 {
+		// If there is only one mirror and the user gave --topic, don't filter by mirror: the topic may belong to one of the mirror's waves.
 		d.parts.sel.Mirror = o.Mirror
 	}
 	if g := conf.MirrorNamed(o.Mirror).Groups; g.Enabled {
@@ -152,12 +154,12 @@ func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 	return nil
 }
 
-// topics returns the real topics that the command line names.
+// topics returns the real topics that the user has selected, as opposed to the drill's stand-in topics.
 func (d *drillFlags) topics(view *ledger.View) (topics []string, _ error) {
-	if !d.parts.named() {
+	if !d.parts.hasSelection() {
 		return nil, nil
 	}
-	parts, err := d.parts.choose(view.All())
+	parts, err := d.parts.filter(view.All())
 	if err == nil && len(parts) == 0 {
 		err = problem.Errorf("no mirrored topic is selected: %s shows the mirrored topics", problem.Run("describe"))
 	}
@@ -167,19 +169,21 @@ func (d *drillFlags) topics(view *ledger.View) (topics []string, _ error) {
 	return slices.Compact(topics), err
 }
 
-// drillVerbs runs the drill's verbs as the operator's commands would.
-func drillVerbs(api *admin.Client) func(context.Context, control.Request) (*control.Result, error) {
+// drillCommandFunc returns the function with which a drill requests its failover and failback. The function uses the admin API in the same
+// way as an operator's command does.
+func drillCommandFunc(api *admin.Client) func(context.Context, control.Request) (*control.Result, error) {
 	return func(ctx context.Context, r control.Request) (*control.Result, error) {
 		end, _ := ctx.Deadline()
-		v := verb{req: r, timeout: time.Until(end) * 9 / 10} // the last answer says what the verb waits for
-		var quiet cobra.Command
-		quiet.SetContext(ctx)
-		return v.until(&quiet, api, true)
+		// Time out a little before ctx does, so that the last response can still report what the command is waiting for.
+		v := stateCommand{req: r, timeout: time.Until(end) * 9 / 10}
+		var silent cobra.Command
+		silent.SetContext(ctx)
+		return v.sendAndWait(&silent, api, true)
 	}
 }
 
-// troublesOf asks for the troubles of a mirror and its waves.
-func troublesOf(api *admin.Client, mirror string) func(context.Context) ([]problem.Problem, error) {
+// problemsFunc returns a function that fetches the current problems of a mirror and of its waves from the admin API.
+func problemsFunc(api *admin.Client, mirror string) func(context.Context) ([]problem.Problem, error) {
 	return func(ctx context.Context) ([]problem.Problem, error) {
 		var res verdict.Result
 		err := api.Get(ctx, monitor.PathOverview, nil, &monitor.Overview{Verdict: &res})

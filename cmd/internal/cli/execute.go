@@ -14,23 +14,24 @@ import (
 
 // Execute carries out a command line, and returns its exit code.
 func Execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	cmd := root()
+	cmd := rootCommand()
 	cmd.SetArgs(args)
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
 	err := cmd.ExecuteContext(ctx)
-	if _, said := errors.AsType[*saidError](err); err != nil && !said {
-		fmt.Fprintln(stderr, fit("lockstep: "+err.Error(), terminalWidth(stderr)))
+	if _, reported := errors.AsType[*reportedError](err); err != nil && !reported {
+		fmt.Fprintln(stderr, wrapLines("lockstep: "+err.Error(), terminalWidth(stderr)))
 	}
 	return exitCode(err)
 }
 
-// saidError carries the exit code of a command that has already printed its message.
-type saidError struct{ code int }
+// reportedError is the error that a command returns after it has printed its own failure message. It carries only the exit code, and
+// nothing more is printed for it.
+type reportedError struct{ code int }
 
-func (e *saidError) Error() string { return fmt.Sprintf("exit code %d", e.code) }
+func (e *reportedError) Error() string { return fmt.Sprintf("exit code %d", e.code) }
 
-func root() *cobra.Command {
+func rootCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:           "lockstep",
 		Short:         "Mirror a Kafka cluster, and move its running clients to the copy at the same offsets",
@@ -42,36 +43,39 @@ func root() *cobra.Command {
 	cmd.AddCommand(
 		initCommand(), serveCommand(), checkCommand(), demoCommand(), versionCommand(),
 		listCommand(), describeCommand(), statusCommand(), aclsCommand(), setCommand(), instancesCommand(), forgetCommand(),
-		startCommand(), stopCommand(), pauseCommand(), resumeCommand(), recoverCommand(), recopyCommand(), deleteCommand(),
+		failbackCommand(), failoverCommand(), pauseCommand(), resumeCommand(), recoverCommand(), recopyCommand(), deleteCommand(),
 		divergedCommand(), lateCommand(), groupsCommand(), verifyCommand(), referenceCommand(),
 		switchCommand(), liftCommand(), wavesCommand(), peerCommand(), drillCommand(), detachCommand(), ledgerCommand(),
 	)
-	groupByTask(cmd)
-	clusterFlags(cmd)
-	markRuns(cmd)
+	setUpHelp(cmd)
+	addClusterFlag(cmd)
+	wrapRunFuncs(cmd)
 	return cmd
 }
 
-// runError wraps the error of a command that has started to run. Errors without it are usage errors.
+// runError wraps an error that a command returned while it was running. The wrapper distinguishes such an error from an error in parsing
+// the command line, which counts as wrong usage.
 type runError struct {
 	err error
 	cmd *cobra.Command
 }
 
 func (e *runError) Error() string {
-	return forPerson(e.cmd, e.err.Error(), 0, problem.CommandsOf(e.err)...)
+	return formatMessage(e.cmd, e.err.Error(), 0, problem.CommandsOf(e.err)...)
 }
 func (e *runError) Unwrap() error { return e.err }
 
-func markRuns(cmd *cobra.Command) {
+// wrapRunFuncs wraps the RunE function of each command below cmd. The wrapper begins an invocation, formats the output for people, and
+// wraps a returned error in a runError.
+func wrapRunFuncs(cmd *cobra.Command) {
 	for _, c := range cmd.Commands() {
-		markRuns(c)
+		wrapRunFuncs(c)
 		if run := c.RunE; run != nil {
 			c.RunE = func(cmd *cobra.Command, args []string) error {
-				defer sit(cmd)()
+				defer beginInvocation(cmd)()
 				if cmd.Flag("config") != nil {
-					cmd.SetOut(hintWriter{cmd.OutOrStdout(), cmd})
-					cmd.SetErr(hintWriter{cmd.ErrOrStderr(), cmd})
+					cmd.SetOut(messageWriter{cmd.OutOrStdout(), cmd})
+					cmd.SetErr(messageWriter{cmd.ErrOrStderr(), cmd})
 				}
 				if err := run(cmd, args); err != nil {
 					return &runError{err, cmd}
@@ -82,7 +86,7 @@ func markRuns(cmd *cobra.Command) {
 	}
 }
 
-// configFlag adds --config to a verb.
+// configFlag adds --config to a command.
 func configFlag(cmd *cobra.Command, path *string) {
 	cmd.Flags().StringVarP(path, "config", "c", "lockstep.yaml", "configuration file")
 }

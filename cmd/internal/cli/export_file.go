@@ -9,16 +9,17 @@ import (
 	"path/filepath"
 )
 
-// outputFile is an export on its way to the file that --output names. An earlier export stays as it is until the new one is
-// on the disk, because it may be the only copy of what it holds.
-type outputFile struct {
+// exportFile is the temporary file into which an export is written, and which is finally renamed to the path given with --output. An
+// earlier export at that path stays untouched until the new export is on disk, because the earlier export may be the only copy of its data.
+type exportFile struct {
 	*os.File
 	path    string
-	earlier fs.FileInfo // nil if path is free
+	earlier fs.FileInfo // the file that is already at path, or nil
 }
 
-// createOutput refuses a path that holds anything but an earlier export.
-func createOutput(path string) (*outputFile, error) {
+// createExportFile creates the temporary file for an export to path. It fails if path exists and is neither an earlier export nor an empty
+// file.
+func createExportFile(path string) (*exportFile, error) {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		path = real
 	}
@@ -28,20 +29,20 @@ func createOutput(path string) (*outputFile, error) {
 		earlier = nil
 	case err != nil:
 		return nil, fmt.Errorf("--output: %w", err)
-	case !earlier.Mode().IsRegular() || (earlier.Size() > 0 && !beginsAsExport(path)):
-		// The export will take this path. A mistyped --output must not displace a device, a directory or somebody's file, so
-		// only an empty file or an earlier export may be there.
+	case !earlier.Mode().IsRegular() || (earlier.Size() > 0 && !looksLikeExport(path)):
+		// The export will be renamed to this path. A mistyped --output must not replace a device, a directory or an unrelated file. So only
+		// an empty file or an earlier export may exist at the path.
 		return nil, fmt.Errorf("--output: %s exists and is no export: name another file", path)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
 		return nil, fmt.Errorf("--output: %w", err)
 	}
-	return &outputFile{f, path, earlier}, nil
+	return &exportFile{f, path, earlier}, nil
 }
 
-// beginsAsExport reports whether a file begins as the ledger's export does, or as a line of records.
-func beginsAsExport(path string) bool {
+// looksLikeExport reports whether a file begins like an export of the ledger or like an export of records.
+func looksLikeExport(path string) bool {
 	f, err := os.Open(path)
 	if err != nil {
 		return false
@@ -51,19 +52,20 @@ func beginsAsExport(path string) bool {
 	return string(key) == `{"format":` || string(key) == `{"topic":`
 }
 
-// discard removes the new file, unless it has got its name.
-func (o *outputFile) discard() {
+// discard removes the temporary file. It has no effect after commit has renamed the file.
+func (o *exportFile) discard() {
 	_ = o.Close()
 	_ = os.Remove(o.Name())
 }
 
-// commit gives the export its name. Unless the export replaces the earlier one, it returns that one's new name.
-func (o *outputFile) commit(replaces bool) (kept string, err error) {
+// commit syncs the temporary file and renames it to the export's path. If replaces is false, an earlier export at that path is first
+// renamed, and commit returns the earlier export's new name.
+func (o *exportFile) commit(replaces bool) (kept string, err error) {
 	if err := errors.Join(o.Sync(), o.Close()); err != nil {
 		return "", err
 	}
 	if o.earlier != nil && o.earlier.Size() > 0 && !replaces {
-		kept = o.beside(o.earlier.ModTime().UTC().Format("20060102T150405Z"))
+		kept = o.unusedName(o.earlier.ModTime().UTC().Format("20060102T150405Z"))
 		if err := os.Rename(o.path, kept); err != nil {
 			return "", err
 		}
@@ -75,20 +77,20 @@ func (o *outputFile) commit(replaces bool) (kept string, err error) {
 		return "", err
 	}
 	if dir, err := os.Open(filepath.Dir(o.path)); err == nil {
-		_ = dir.Sync() // not every file system can
+		_ = dir.Sync() // not every file system can sync a directory
 		_ = dir.Close()
 	}
 	return kept, nil
 }
 
-// salvage keeps what an export had written when it failed with err, but never in place of an earlier one. An empty file would
-// suggest that there is nothing to export.
-func (o *outputFile) salvage(err error) error {
+// salvage keeps the partial output of an export that failed with err, and returns the error to report. The partial output never replaces an
+// earlier export. An empty output is not kept, because an empty file would suggest that there was nothing to export.
+func (o *exportFile) salvage(err error) error {
 	if info, bad := o.Stat(); bad != nil || info.Size() == 0 {
 		return err
 	}
 	if o.earlier != nil && o.earlier.Size() > 0 {
-		o.path = o.beside("incomplete")
+		o.path = o.unusedName("incomplete")
 		o.earlier = nil
 	}
 	if _, bad := o.commit(false); bad != nil {
@@ -97,8 +99,8 @@ func (o *outputFile) salvage(err error) error {
 	return fmt.Errorf("%w; what was exported until then is in %s", err, o.path)
 }
 
-// beside returns a free name that begins with the export's.
-func (o *outputFile) beside(suffix string) string {
+// unusedName returns a file name that doesn't exist yet. The name consists of the export's path, the suffix and, if needed, a number.
+func (o *exportFile) unusedName(suffix string) string {
 	name := o.path + "." + suffix
 	for n := 2; ; n++ {
 		if _, err := os.Lstat(name); err != nil {

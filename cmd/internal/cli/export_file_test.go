@@ -67,7 +67,7 @@ func TestLedgerExportIsRepeated(t *testing.T) {
 func TestRecordsAreNeverExportedOverOthers(t *testing.T) {
 	dir := t.TempDir()
 	export := func(topic string, err error) error {
-		cmd := (&partitionFlags{}).exporting(&cobra.Command{SilenceErrors: true, SilenceUsage: true},
+		cmd := (&partitionFlags{}).setUpExport(&cobra.Command{SilenceErrors: true, SilenceUsage: true},
 			func(_ context.Context, e *json.Encoder) error {
 				if topic != "" {
 					require.NoError(t, e.Encode(diverged.Line{Topic: topic}))

@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control"
 )
 
-// previewStart says which records a failback would cut, and reports whether to carry it out. Unless this is a dry run, it asks.
-// The admin API calls a failback start.
-func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error) {
+// previewFailback prints which records a failback would truncate, and reports whether the failback should go ahead. Unless this is a dry
+// run, the user must confirm the truncation. In the admin API, a failback is called "start".
+func previewFailback(cmd *cobra.Command, v *stateCommand, dryRun bool) (goOn bool, _ error) {
 	sel := v.sel.Selection
 	if !sel.All && sel.Regex == "" && len(sel.Topics) == 0 {
 		return false, &usageError{errors.New("no topics are selected: give --topic (repeated), --regex or --all")}
@@ -27,8 +27,8 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 	notUnderstood := refusal != nil && (refusal.Kind == control.BadRequest || refusal.Kind == control.NotFound)
 	switch {
 	case !dryRun && notUnderstood:
-		// An instance of an earlier release has no preview, which must not prevent the failback. If the request itself is
-		// wrong, the failback will fail and say why.
+		// An instance of an earlier release can't give a preview, and that must not prevent the failback. If the request itself is wrong,
+		// the failback will fail and report the reason.
 		return true, nil
 	case err != nil:
 		return false, err
@@ -37,24 +37,25 @@ func previewStart(cmd *cobra.Command, v *verb, dryRun bool) (goOn bool, _ error)
 	case !dryRun && len(p.Truncations) == 0:
 		return true, nil
 	}
-	if err := printStartPreview(cmd, &p); err != nil || dryRun {
+	if err := printFailbackPreview(cmd, &p); err != nil || dryRun {
 		return false, err
 	}
 	err = confirm(cmd, "Cut these records here?")
 	return err == nil, err
 }
 
-func printStartPreview(cmd *cobra.Command, p *control.Preview) error {
-	a := newAnswer(cmd, "")
+func printFailbackPreview(cmd *cobra.Command, p *control.Preview) error {
+	a := newOutput(cmd, "")
 	a.commands.Add(p.Commands...)
 	for i, effect := range p.Effects {
 		if p.SourceCommand != nil && i == len(p.Effects)-1 {
-			effect = "  $ " + effect // it is for the other side, so this side's flags must not be added
+			// This command line is meant for the other cluster's Lockstep, so the flags that locate this Lockstep must not be added to it.
+			effect = "  $ " + effect
 		}
-		a.say("%s", effect)
+		a.printf("%s", effect)
 		if i == 0 {
-			addCuts(a, p.Truncations)
+			addTruncations(a, p.Truncations)
 		}
 	}
-	return a.print()
+	return a.flush()
 }

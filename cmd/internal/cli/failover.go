@@ -14,10 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-func stopCommand() *cobra.Command {
-	v := &verb{done: "Failed over: clients can write to %s through Lockstep."}
-	v.details = func(a *answer, r *control.Result) { addLeft(a, v.sel.Selection, r) }
-	p := &stopProgress{named: map[string]bool{}}
+func failoverCommand() *cobra.Command {
+	v := &stateCommand{successText: "Failed over: clients can write to %s through Lockstep."}
+	v.details = func(a *textOutput, r *control.Result) { addFailoverDetails(a, v.sel.Selection, r) }
+	p := &failoverProgress{reportedTopics: map[string]bool{}}
 	v.progress = func(cmd *cobra.Command, r *control.Result) { p.print(cmd, v.req, r) }
 	cmd := v.command(control.Failover, "End mirroring and let clients write here",
 		`End mirroring and let clients write here. It moves no client: lockstep switch does both. Offsets and leader epochs go on where the source's ended, and the partitions
@@ -36,24 +36,26 @@ that is "complete". The exit code says only whether clients can write. lockstep 
 	return cmd
 }
 
-// stopProgress tells the operator what a stop is waiting for.
-type stopProgress struct {
-	last   string
-	at     time.Time
-	hinted bool
-	named  map[string]bool // topics whose writers were named
+// failoverProgress prints the progress lines of `lockstep failover`, which show what the failover is waiting for. It remembers what it has
+// printed, to limit repetition.
+type failoverProgress struct {
+	lastLine       string
+	printedAt      time.Time
+	hinted         bool
+	reportedTopics map[string]bool // topics already reported as still being written to
 }
 
 const (
-	// repeatProgress is how often a line that hasn't changed is printed again.
-	repeatProgress = 10 * time.Second
-	// writersNamed is how many topics with writers the progress names. The answer has the others.
-	writersNamed = 3
+	// progressRepeatInterval is how often an unchanged progress line is printed again.
+	progressRepeatInterval = 10 * time.Second
+	// maxWriterTopics is how many topics the progress lines report as still being written to on the source. The command's final output
+	// lists the remaining topics.
+	maxWriterTopics = 3
 )
 
-func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control.Result) {
+func (p *failoverProgress) print(cmd *cobra.Command, req control.Request, r *control.Result) {
 	w := cmd.ErrOrStderr()
-	if r.FailoverReport == nil { // an older release
+	if r.FailoverReport == nil { // an instance of an older release sends no report
 		return
 	}
 	done := 0
@@ -70,7 +72,7 @@ func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control
 			catching++
 		}
 		if trouble == "" && o.CatchingUp && o.Error != "" {
-			trouble = fmt.Sprintf(" (%s: %s)", nameOf(o.Partition), o.Error)
+			trouble = fmt.Sprintf(" (%s: %s)", partitionName(o.Partition), o.Error)
 		}
 	}
 	if catching > 0 && !p.hinted {
@@ -80,24 +82,24 @@ func (p *stopProgress) print(cmd *cobra.Command, req control.Request, r *control
 		fmt.Fprintln(w, withFlags(cmd, advice))
 	}
 	for _, topic := range slices.Sorted(maps.Keys(r.Writers)) {
-		if !p.named[topic] && len(p.named) < writersNamed {
-			p.named[topic] = true
-			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, writing(r.Writers[topic]))
+		if !p.reportedTopics[topic] && len(p.reportedTopics) < maxWriterTopics {
+			p.reportedTopics[topic] = true
+			fmt.Fprintf(w, "Topic %s is still being written to on the source, %s.\n", topic, describeWriters(r.Writers[topic]))
 		}
 	}
 	line := fmt.Sprintf("%d of %s failed over; %s%s",
-		done, plural.Of(len(r.Partitions), "partition"), stopActivity(cmd, r, done, catching, filling), trouble)
-	if line != p.last || time.Since(p.at) >= repeatProgress {
-		p.last = line
-		p.at = time.Now()
+		done, plural.Of(len(r.Partitions), "partition"), failoverActivity(cmd, r, done, catching, filling), trouble)
+	if line != p.lastLine || time.Since(p.printedAt) >= progressRepeatInterval {
+		p.lastLine = line
+		p.printedAt = time.Now()
 		fmt.Fprintln(w, line)
 	}
 }
 
-func stopActivity(cmd *cobra.Command, r *control.Result, done, catching, filling int) string {
+func failoverActivity(cmd *cobra.Command, r *control.Result, done, catching, filling int) string {
 	switch {
 	case done == len(r.Partitions) && len(r.NewTopics) > 0:
-		return "setting up the source's new topics: " + someOf(r.NewTopics)
+		return "setting up the source's new topics: " + listSome(r.NewTopics)
 	case done == len(r.Partitions):
 		return "asking the source for its topics"
 	case catching == 0:
@@ -115,8 +117,8 @@ func stopActivity(cmd *cobra.Command, r *control.Result, done, catching, filling
 	return "checking that the source has no more"
 }
 
-// writing describes a topic's writers.
-func writing(w ledger.WriteActivity) string {
+// describeWriters describes the producers that still write to a topic on the source: their total rate and their producer ids.
+func describeWriters(w ledger.WriteActivity) string {
 	s := fmt.Sprintf("at about %.0f records a second", w.Rate)
 	if w.Rate < 10 {
 		s = fmt.Sprintf("at about %.1f records a second", w.Rate)
@@ -126,19 +128,19 @@ func writing(w ledger.WriteActivity) string {
 		ids = append(ids, fmt.Sprint(id))
 	}
 	if len(ids) > 0 {
-		s += ", by producer id " + someOf(ids)
+		s += ", by producer id " + listSome(ids)
 	}
 	return s
 }
 
-// someOf lists the first few names.
-func someOf(names []string) string { return problem.ListFirst(names, 5) }
+// listSome formats the first few of the names as a list.
+func listSome(names []string) string { return problem.ListFirst(names, 5) }
 
-// utc is how all commands show a time.
+// utc formats a time in the way that all commands use: RFC 3339 in UTC.
 func utc(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// timestamp formats a record's timestamp, given in Unix milliseconds. Outside the years 1970 to 9999 it falls back to
-// num.
+// timestamp formats a record's timestamp, given in Unix milliseconds. A timestamp outside the years 1970 to 9999 is formatted as a plain
+// number, or as "-" if it is negative.
 func timestamp(ms int64) string {
 	const year9999 = 253402300799999
 	if ms < 0 || ms > year9999 {

@@ -37,9 +37,9 @@ func TestLeftBehind(t *testing.T) {
 		o.LastFailover = &ledger.Left{Offset: 7, SourceEnd: 7, Asked: true, Heard: time.Unix(1_700_000_000, 0)}
 		change(&o.Partition)
 		r.FailoverReport = &control.FailoverReport{Complete: o.CheckCompleteness().Complete}
-		got := sumUp(r).verdict()
+		got := summariseFailover(r).describeLoss()
 		require.True(t, strings.HasPrefix(got, want), "want %q, got %q", want, got)
-		require.Equal(t, r.Complete, leftRow(*o)[9] == "0", "left behind is 0 only when that is known: %s", want)
+		require.Equal(t, r.Complete, failoverRow(*o)[9] == "0", "left behind is 0 only when that is known: %s", want)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestLeftBehindWithoutATime(t *testing.T) {
 	r.Partitions[0].LastFailover = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
 	r.FailoverReport = &control.FailoverReport{Writers: map[string]ledger.WriteActivity{"orders": {}}}
 	require.Equal(t, "Not here: at least 2 offsets of the source; what was written to orders on the source after the failover.",
-		sumUp(r).verdict())
+		summariseFailover(r).describeLoss())
 }
 
 func TestStopShowsProgress(t *testing.T) {
@@ -104,7 +104,7 @@ func TestHintsAreCompleteCommands(t *testing.T) {
 		{[]string{"-c", "x"}, "check --config y", "check --config y"},
 		{[]string{"-c", "x"}, "version", "version"},
 	} {
-		cmd, _, err := root().Find([]string{"status"})
+		cmd, _, err := rootCommand().Find([]string{"status"})
 		require.NoError(t, err)
 		require.NoError(t, cmd.ParseFlags(c.flags))
 		require.Equal(t, "run `lockstep "+c.want+"`", withFlags(cmd, problem.Say("run %s", problem.Run(c.hint))))
@@ -118,5 +118,5 @@ func TestVerdictMindsTheGroups(t *testing.T) {
 	r := result(true, false)
 	r.FailoverReport = &control.FailoverReport{Complete: true}
 	r.Groups = &control.GroupReport{NotInSync: 1}
-	require.Regexp(t, "^No record is missing: .* Some groups may read records again", sumUp(r).verdict())
+	require.Regexp(t, "^No record is missing: .* Some groups may read records again", summariseFailover(r).describeLoss())
 }

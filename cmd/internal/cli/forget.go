@@ -9,7 +9,7 @@ import (
 )
 
 func forgetCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "forget INSTANCE",
@@ -20,7 +20,7 @@ instance's lease has ended. If the instance does come back, it registers again a
 
 ` + exitCodes,
 		Args: cobra.ExactArgs(1),
-		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, args []string) error {
+		RunE: to.withClient(func(cmd *cobra.Command, c *admin.Client, args []string) error {
 			var got control.Instance
 			if err := c.Post(cmd.Context(), "/v1/instances/forget", control.ForgetRequest{Instance: args[0]}, &got); err != nil {
 				return err
@@ -28,10 +28,10 @@ instance's lease has ended. If the instance does come back, it registers again a
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), got)
 			}
-			return newAnswer(cmd, "Instance %s is forgotten; %s waited for it.", got.ID, plural.Of(got.AwaitedCount, "partition")).print()
+			return newOutput(cmd, "Instance %s is forgotten; %s waited for it.", got.ID, plural.Of(got.AwaitedCount, "partition")).flush()
 		}),
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	return cmd
 }

@@ -22,19 +22,21 @@ func groupsCommand() *cobra.Command {
 		Use: "groups", Short: "Work on the offsets of consumer groups", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(new(groupSync).command())
+	cmd.AddCommand(new(groupSyncFlags).command())
 	return cmd
 }
 
-type groupSync struct {
-	to      target
-	sel     selection
+// groupSyncFlags holds the flags of `lockstep groups sync`, which copies the consumer groups' committed offsets from the source to the
+// destination on demand.
+type groupSyncFlags struct {
+	to      adminFlags
+	sel     selectionFlags
 	req     control.GroupSyncRequest
 	timeout time.Duration
 	json    bool
 }
 
-func (g *groupSync) command() *cobra.Command {
+func (g *groupSyncFlags) command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sync",
 		Short: "Carry the groups' offsets over now, also after a failover",
@@ -47,8 +49,8 @@ The command fails if a group remains behind the source or would skip records, or
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return g.run(cmd) },
 	}
-	g.to.flags(cmd)
-	g.sel.flags(cmd, true)
+	g.to.register(cmd)
+	g.sel.register(cmd, true)
 	f := cmd.Flags()
 	f.StringArrayVarP(&g.req.Groups, "group", "g", nil, "only this group; repeat it for several")
 	f.BoolVar(&g.req.Force, "force", false,
@@ -62,7 +64,7 @@ The command fails if a group remains behind the source or would skip records, or
 	return cmd
 }
 
-func (g *groupSync) run(cmd *cobra.Command) error {
+func (g *groupSyncFlags) run(cmd *cobra.Command) error {
 	if g.timeout < 0 {
 		return &usageError{errors.New("--timeout may not be negative")}
 	}
@@ -73,8 +75,9 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	g.req.Selection = g.sel.Selection
 	var res control.GroupSyncResult
 	end := time.Now().Add(g.timeout)
-	// The instance numbers each sync, so res.Seq is 0 only before the first request. That request begins the sync, and is sent
-	// even with a timeout of 0. The others name the number, and wait until that sync is done or the time is up.
+	// The instance gives each sync a sequence number, so res.Seq is 0 only before the first request. The first request begins the sync, and
+	// is sent even if the timeout is 0. Later requests carry the sequence number, and only wait until the sync is done or the timeout
+	// expires.
 	for res.Seq == 0 || (!res.Done && time.Now().Before(end)) {
 		g.req.Seq = res.Seq
 		g.req.WaitMillis = int(min(time.Until(end), control.MaxWait-5*time.Second).Milliseconds())
@@ -86,9 +89,9 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	if g.json {
 		err = printJSON(cmd.OutOrStdout(), res)
 	} else {
-		a := newAnswer(cmd, "%s", cmp.Or(groupsStanding(res.Groups), "It is not known whether the groups are in step with the source."))
+		a := newOutput(cmd, "%s", cmp.Or(summariseGroupReport(res.Groups), "It is not known whether the groups are in step with the source."))
 		addGroups(a, res.Groups)
-		err = a.print()
+		err = a.flush()
 	}
 	failed := func(o control.UnsyncedOffset) bool {
 		return o.State != mirror.GroupMoved.String() || o.DestinationOffset < o.SourceOffset || o.Skips > 0
@@ -99,15 +102,15 @@ func (g *groupSync) run(cmd *cobra.Command) error {
 	case !res.Done:
 		fmt.Fprintf(cmd.ErrOrStderr(),
 			"lockstep: not done after %s: no instance runs some of the partitions, or they are neither MIRRORING nor STOPPED.\n", g.timeout)
-		return &saidError{code: exitTimedOut}
+		return &reportedError{code: exitTimedOut}
 	case res.Groups.Unknown > 0 || res.Groups.Unlisted > 0 || slices.ContainsFunc(res.Groups.Offsets, failed):
-		return &saidError{code: exitFailed}
+		return &reportedError{code: exitFailed}
 	}
 	return nil
 }
 
-// inStep says how many groups are in step with the source. It has no full stop.
-func inStep(in, out int) string {
+// describeSyncedGroups returns a sentence, without a full stop, that says how many groups' offsets are in sync with the source.
+func describeSyncedGroups(in, out int) string {
 	switch {
 	case out == 1:
 		return fmt.Sprintf("1 of %s is not in step with the source", plural.Of(in+out, "group"))
@@ -119,28 +122,29 @@ func inStep(in, out int) string {
 	return fmt.Sprintf("%d groups are in step with the source", in)
 }
 
-// groupsStanding sums a report up. It is empty if the source has never told its groups.
-func groupsStanding(r *control.GroupReport) string {
+// summariseGroupReport returns a short summary of how many groups' offsets are in sync with the source. It returns "" if the groups have
+// never been read from the source.
+func summariseGroupReport(r *control.GroupReport) string {
 	switch {
 	case r == nil, !r.SourceResponded && r.LastResponse.IsZero():
 		return ""
 	case !r.SourceResponded:
 		return fmt.Sprintf("%s as of %s. Consumers read again what they committed there later.",
-			inStep(r.InSync, r.NotInSync), utc(r.LastResponse))
+			describeSyncedGroups(r.InSync, r.NotInSync), utc(r.LastResponse))
 	case r.InSync+r.NotInSync == 0:
 		return "No group with offsets was found on the source."
 	}
-	return inStep(r.InSync, r.NotInSync) + "."
+	return describeSyncedGroups(r.InSync, r.NotInSync) + "."
 }
 
-// addGroups adds the offsets that are not in step, and what to do about them.
-func addGroups(a *answer, r *control.GroupReport) {
+// addGroups adds the groups' offsets that are out of sync with the source to the output, with advice on what to do about them.
+func addGroups(a *textOutput, r *control.GroupReport) {
 	if r == nil {
 		return
 	}
 	var rows []table.Row
 	var advice []string
-	var failures alike
+	var failures remarkList
 	advised := map[string]bool{}
 	for _, o := range r.Offsets {
 		behind := "-"
@@ -152,33 +156,34 @@ func addGroups(a *answer, r *control.GroupReport) {
 		if advised[o.State] {
 			continue
 		}
-		note := groupAdvice(a, o, r.Waiting)
-		if note != "" {
+		text := groupAdvice(a, o, r.Waiting)
+		if text != "" {
 			advised[o.State] = true
-			advice = append(advice, o.State+": "+note)
+			advice = append(advice, o.State+": "+text)
 		}
 	}
 	a.table(table.Row{"group", "topic", "partition", "source offset", "offset here", "behind", "why"}, rows)
-	a.entry(markBad, skipAdvice(a, r.Offsets))
-	a.list(markWarning, advice)
-	a.listAlike(markWarning, failures)
+	a.entry(iconBad, skipAdvice(a, r.Offsets))
+	a.list(iconWarning, advice)
+	a.listRemarks(iconWarning, failures)
 	if r.Unlisted > 0 {
-		a.entry(markWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts",
+		a.entry(iconWarning, fmt.Sprintf("The report has no room for %s out of step, so fewer groups may be in step than it counts",
 			plural.Of(r.Unlisted, "further offset")))
 	}
 	if r.Unknown > 0 {
-		a.entry(markWarning, a.commands.Sprintf("It is not known whether the groups of %s are in step. "+
+		a.entry(iconWarning, a.commands.Sprintf("It is not known whether the groups of %s are in step. "+
 			"They keep the offsets that were synced before. When the source answers, run %s",
 			plural.Of(r.Unknown, "partition"), problem.Run("groups sync --all")))
 	}
 	if r.Disabled > 0 {
-		a.say("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Disabled, "partition"))
+		a.printf("The groups of %s are not carried over, because groups.enabled is false.", plural.Of(r.Disabled, "partition"))
 	}
-	a.list(markWarning, r.Warnings)
+	a.list(iconWarning, r.Warnings)
 }
 
-// skipAdvice names what groups would skip, and the command that prevents it.
-func skipAdvice(a *answer, offsets []control.UnsyncedOffset) string {
+// skipAdvice returns a warning that says how many records the groups would skip, and which command prevents the skip. It returns "" if no
+// group would skip records.
+func skipAdvice(a *textOutput, offsets []control.UnsyncedOffset) string {
 	var groups []string
 	var records int64
 	for _, o := range offsets {
@@ -196,11 +201,11 @@ func skipAdvice(a *answer, offsets []control.UnsyncedOffset) string {
 		plural.Of(len(groups), "group"), groupreport.WouldSkip(records), groupreport.RewindCommand("", groups))
 }
 
-// groupAdvice says what an offset's state means for the operator.
-func groupAdvice(a *answer, o control.UnsyncedOffset, waiting bool) string {
+// groupAdvice explains to the operator why a group's offset is out of sync with the source, and what to do.
+func groupAdvice(a *textOutput, o control.UnsyncedOffset, waiting bool) string {
 	group := o.Group
 	if problem.Quote(group) != group {
-		group = "GROUP" // a group's name can hold anything, even control characters
+		group = "GROUP" // Use a placeholder, because a group's name can contain anything, even control characters.
 	}
 	force := a.commands.Sprintf("%s moves it forward all the same.",
 		problem.Run("groups sync --topic", o.Topic, "--group", group, "--force"))

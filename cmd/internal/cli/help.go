@@ -10,15 +10,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// task is a heading of the help, with its verbs.
-type task struct {
+// helpSection is a section of `lockstep --help`: a heading, and the commands that are listed below the heading.
+type helpSection struct {
 	title string
 	verbs []string
 }
 
-// tasks begin with the verbs that the two guides need.
-func tasks() []task {
-	return []task{
+// helpSections returns the sections of the help in order. The first section has the commands that the guides to migration and to disaster
+// recovery use.
+func helpSections() []helpSection {
+	return []helpSection{
 		{"The verbs of the guides:", []string{"init", "check", "serve", "status", "switch", "failback", "diverged", "detach"}},
 		{"Try and rehearse:", []string{"demo", "drill", "waves", "verify"}},
 		{"Look closer:", []string{"list", "describe", "acls", "instances", "version"}},
@@ -30,8 +31,8 @@ func tasks() []task {
 	}
 }
 
-// groupByTask sorts the verbs of --help by what a person wants to do.
-func groupByTask(root *cobra.Command) {
+// setUpHelp prepares the root command's help. It adds the examples, and groups the commands by what the user wants to do.
+func setUpHelp(root *cobra.Command) {
 	root.Example = `  # Write the configuration, and run Lockstep.
   lockstep init --standby --source a-1:9092 --destination b-1:9092
   lockstep serve
@@ -41,44 +42,45 @@ func groupByTask(root *cobra.Command) {
   lockstep switch --to standby
   # Fail over when the primary is gone.
   lockstep switch --to standby --lost`
-	for _, task := range tasks() {
-		root.AddGroup(&cobra.Group{ID: task.title, Title: task.title})
+	for _, section := range helpSections() {
+		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title})
 		for _, c := range root.Commands() {
-			if slices.Contains(task.verbs, c.Name()) {
-				c.GroupID = task.title
+			if slices.Contains(section.verbs, c.Name()) {
+				c.GroupID = section.title
 			}
 		}
 	}
-	root.AddCommand(olderTopic(root))
-	fitHelp(root)
+	root.AddCommand(legacyHelpTopic(root))
+	wrapHelp(root)
 }
 
-// helpWidth is the width of help in a pipe, and the most on a terminal.
+// helpWidth is the maximum width of the help on a terminal. It is also the width of the help if the output is not a terminal.
 const helpWidth = 120
 
 var (
-	// softBreak matches a line break within a paragraph. An indented line keeps its break.
+	// softBreak matches a line break within a paragraph. It doesn't match the break before an indented line, so that break is kept.
 	softBreak = regexp.MustCompile(`(\S)\n(\S)`)
-	// listedCommand matches a command's name and its description in a list, and the last line of the help.
+	// listedCommand matches a line in the help's list of commands, and captures the command's name and description. It also matches the
+	// help's last line, which begins with "Use".
 	listedCommand = regexp.MustCompile(`(?m)^(  [a-z]+  +|Use )(.*)$`)
 )
 
-// fitHelp wraps descriptions and flags to the terminal.
-func fitHelp(root *cobra.Command) {
+// wrapHelp makes the help wrap the descriptions of commands and flags to the terminal's width.
+func wrapHelp(root *cobra.Command) {
 	usage := root.UsageTemplate()
 	root.SetHelpFunc(func(cmd *cobra.Command, _ []string) {
-		hideOlder(cmd)
+		hideLegacy(cmd)
 		width := min(cmp.Or(terminalWidth(cmd.OutOrStdout()), helpWidth), helpWidth)
 		cmd.SetUsageTemplate(strings.ReplaceAll(usage, ".FlagUsages", fmt.Sprint(".FlagUsagesWrapped ", width)))
 		about := softBreak.ReplaceAllString(cmp.Or(cmd.Long, cmd.Short), "$1 $2")
 		if cmd.IsAdditionalHelpTopicCommand() {
-			fmt.Fprintln(verbatim(cmd.OutOrStdout()), fit(about, width))
+			fmt.Fprintln(verbatim(cmd.OutOrStdout()), wrapLines(about, width))
 			return
 		}
 		rest := listedCommand.ReplaceAllStringFunc(cmd.UsageString(), func(line string) string {
 			parts := listedCommand.FindStringSubmatch(line)
 			return wrap(parts[1], parts[2], width)
 		})
-		fmt.Fprintf(verbatim(cmd.OutOrStdout()), "%s\n\n%s", fit(about, width), rest)
+		fmt.Fprintf(verbatim(cmd.OutOrStdout()), "%s\n\n%s", wrapLines(about, width), rest)
 	})
 }

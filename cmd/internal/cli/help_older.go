@@ -9,39 +9,39 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// The older forms keep working, but help shows them only under `lockstep help older`.
+// The commands, flags and aliases of earlier releases still work, but only `lockstep help older` shows them.
 
-// olderVerb reports whether a verb serves only a file without the key clusters, or release 0.1 or 0.2.
-func olderVerb(c *cobra.Command) bool {
+// isLegacyCommand reports whether a command is needed only for release 0.1 or 0.2, or for a configuration file without the key `clusters`.
+func isLegacyCommand(c *cobra.Command) bool {
 	return slices.Contains([]string{"lockstep peer", "lockstep ledger move"}, c.CommandPath())
 }
 
-// olderFlag reports the same of a verb's flag.
-func olderFlag(c *cobra.Command, f *pflag.Flag) bool {
+// isLegacyFlag reports whether a flag is needed only for release 0.1 or 0.2, or for a configuration file without the key `clusters`.
+func isLegacyFlag(c *cobra.Command, f *pflag.Flag) bool {
 	return c.Name() == "switch" && slices.Contains([]string{"back", "source-lost", "destination-lost"}, f.Name)
 }
 
-// hideOlder takes the older forms out of the help that is about to be printed.
-func hideOlder(cmd *cobra.Command) {
+// hideLegacy hides the legacy subcommands, flags and aliases of cmd, just before the help of cmd is printed.
+func hideLegacy(cmd *cobra.Command) {
 	cmd.Aliases = nil
-	cmd.Flags().VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || olderFlag(cmd, f) })
+	cmd.Flags().VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || isLegacyFlag(cmd, f) })
 	for _, c := range cmd.Commands() {
-		c.Hidden = c.Hidden || olderVerb(c)
+		c.Hidden = c.Hidden || isLegacyCommand(c)
 	}
 }
 
-// olderTopic returns the help topic that lists the older forms among root's verbs.
-func olderTopic(root *cobra.Command) *cobra.Command {
+// legacyHelpTopic returns the help topic `older`, which lists the legacy commands, flags and aliases.
+func legacyHelpTopic(root *cobra.Command) *cobra.Command {
 	var b strings.Builder
 	b.WriteString(`A file with destination and a mirror's source, in place of clusters, keeps working. Its switch needs --mirror, and its
 clusters are called source and destination. docs/how-to/two-parts.md describes it, and how to convert it.
 `)
-	for _, c := range verbsOf(root) {
-		if olderVerb(c) {
+	for _, c := range runnableCommands(root) {
+		if isLegacyCommand(c) {
 			fmt.Fprintf(&b, "\n%s: %s.\n", c.CommandPath(), c.Short)
 		}
 		c.Flags().VisitAll(func(f *pflag.Flag) {
-			if olderFlag(c, f) {
+			if isLegacyFlag(c, f) {
 				fmt.Fprintf(&b, "\n%s --%s: %s.\n", c.CommandPath(), f.Name, f.Usage)
 			}
 		})

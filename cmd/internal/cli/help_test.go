@@ -43,5 +43,5 @@ func TestHelpFitsTheTerminal(t *testing.T) {
 			walk(sub)
 		}
 	}
-	walk(root())
+	walk(rootCommand())
 }

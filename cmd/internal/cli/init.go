@@ -96,16 +96,17 @@ carry over. It changes nothing on the clusters, and replaces no file without --f
 	return cmd
 }
 
-// singleValue says so when a second value of its flag replaces the first, because other flags of init add up.
+// singleValue wraps a string flag of `lockstep init`, and records a warning if the flag is given twice with different values. Only the last
+// value is used, which could surprise the user, because other flags of init can be repeated.
 type singleValue struct {
 	pflag.Value
-	flag  *pflag.Flag
-	notes *[]string
+	flag     *pflag.Flag
+	warnings *[]string
 }
 
 func (v *singleValue) Set(s string) error {
 	if v.flag.Changed && s != v.String() {
-		*v.notes = append(*v.notes, fmt.Sprintf("--%s takes one value, so %q is ignored", v.flag.Name, v.String()))
+		*v.warnings = append(*v.warnings, fmt.Sprintf("--%s takes one value, so %q is ignored", v.flag.Name, v.String()))
 	}
 	return v.Value.Set(s)
 }
@@ -117,21 +118,21 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 		purpose = "disaster recovery"
 		page = "docs/standby.md"
 	}
-	a := newAnswer(cmd, "Wrote %s for %s.", printableName(o.Path), purpose)
+	a := newOutput(cmd, "Wrote %s for %s.", printableName(o.Path), purpose)
 	if r.Secrets != "" {
-		a.say("Its secrets are in %s, which only you can read.", printableName(r.Secrets))
+		a.printf("Its secrets are in %s, which only you can read.", printableName(r.Secrets))
 	}
 	for _, c := range r.Clusters {
 		if c.Brokers != nil && len(c.Commands) == 0 {
-			a.entry(markGood, fmt.Sprintf("Lockstep reaches %s, with %s", c.Called, plural.Of(len(c.Brokers), "broker")))
+			a.entry(iconGood, fmt.Sprintf("Lockstep reaches %s, with %s", c.Called, plural.Of(len(c.Brokers), "broker")))
 		}
 	}
 	a.commands.Add(r.Commands...)
 	for _, note := range r.Notes {
-		a.entry(markWarning, note)
+		a.entry(iconWarning, note)
 	}
 	if o.Standby && !r.OneWay && !o.Protects() {
-		a.say("A lost site takes its last records along. Add --zero-loss for topics that must lose none, " +
+		a.printf("A lost site takes its last records along. Add --zero-loss for topics that must lose none, " +
 			"or --zero-loss-transactions for exactly-once applications: docs/how-to/zero-loss.md has the price.")
 	}
 	granting := false
@@ -140,7 +141,7 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 			continue
 		}
 		granting = true
-		a.gap()
+		a.blankLine()
 		how := "Grant them"
 		if file := rights.AdminFile(c.Role); slices.Contains(strings.Fields(c.Commands[0]), file) {
 			how += ", with an administrator's login in " + file
@@ -149,44 +150,44 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 			how += ", and the login's principal in place of " + c.User
 		}
 		if o.Offline {
-			a.say("If %s has an authorizer, Lockstep needs rights there. %s:", c.Called, how)
+			a.printf("If %s has an authorizer, Lockstep needs rights there. %s:", c.Called, how)
 		} else {
-			a.entry(markBad, fmt.Sprintf("Lockstep reaches %s, but lacks rights there. %s", c.Called, how))
+			a.entry(iconBad, fmt.Sprintf("Lockstep reaches %s, but lacks rights there. %s", c.Called, how))
 		}
-		// They have no prompt in front, so that all of them can be pasted at once.
+		// The commands are printed without a "$" prompt, so that the user can paste all of them at once.
 		a.text.WriteString("  " + strings.Join(c.Commands, "\n  ") + "\n")
 	}
-	a.gap()
+	a.blankLine()
 	if granting {
-		a.say("If the brokers have allow.everyone.if.no.acl.found=true, the first rule for a name shuts all other users out of it.")
-		a.gap()
+		a.printf("If the brokers have allow.everyone.if.no.acl.found=true, the first rule for a name shuts all other users out of it.")
+		a.blankLine()
 	}
 	if r.OneWay {
-		a.say("Lockstep only reads %s, and mirrors nothing back to it: docs/how-to/read-only.md has the limits.", r.Clusters[0].Called)
+		a.printf("Lockstep only reads %s, and mirrors nothing back to it: docs/how-to/read-only.md has the limits.", r.Clusters[0].Called)
 	}
-	sayHowToStart(a, r, o.Standby)
-	a.say("Then ask for its verdict. Clients can move to %s, as %s describes.", r.Front, page)
+	addStartInstructions(a, r, o.Standby)
+	a.printf("Then ask for its verdict. Clients can move to %s, as %s describes.", r.Front, page)
 	a.command(problem.Run("status"))
-	return a.print()
+	return a.flush()
 }
 
-func sayHowToStart(a *answer, r *setup.Result, standby bool) {
+func addStartInstructions(a *textOutput, r *setup.Result, standby bool) {
 	serve := func(variable string) {
 		a.command(append(strings.Fields(variable), wording(a.cmd).Command(problem.Run("serve"))...))
 	}
 	switch {
 	case r.Sites != nil:
-		a.say("Next, copy the configuration and the files that it names to the same paths on every machine.")
+		a.printf("Next, copy the configuration and the files that it names to the same paths on every machine.")
 	case standby && !r.OneWay:
-		a.say("Next, copy the configuration and the files that it names to each site, and start Lockstep with that site's name.")
+		a.printf("Next, copy the configuration and the files that it names to each site, and start Lockstep with that site's name.")
 		serve("LOCKSTEP_SITE=primary")
 		serve("LOCKSTEP_SITE=standby")
 	default:
-		a.say("Next, start Lockstep.")
+		a.printf("Next, start Lockstep.")
 		serve("")
 	}
 	for _, site := range r.Sites {
-		a.say("Start Lockstep on %s, and HAProxy on a machine beside them.", strings.Join(site.Hosts, ", "))
+		a.printf("Start Lockstep on %s, and HAProxy on a machine beside them.", strings.Join(site.Hosts, ", "))
 		if site.Name != "" {
 			serve("LOCKSTEP_SITE=" + site.Name)
 		} else {

@@ -13,7 +13,7 @@ import (
 )
 
 func instancesCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "instances",
@@ -21,7 +21,7 @@ func instancesCommand() *cobra.Command {
 		Long: "List the instances, and the partitions that wait for one. " +
 			"--wide adds until when each counts as live, and how many records\nof the ledger it has yet to read.\n\n" + exitCodes,
 		Args: cobra.NoArgs,
-		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
+		RunE: to.withClient(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
 			var got struct {
 				Instances []control.Instance `json:"instances"`
 			}
@@ -37,19 +37,19 @@ func instancesCommand() *cobra.Command {
 					gone++
 				}
 			}
-			a := newAnswer(cmd, "Lockstep has %s: %d live, %d gone.",
+			a := newOutput(cmd, "Lockstep has %s: %d live, %d gone.",
 				plural.Of(len(got.Instances), "instance"), len(got.Instances)-gone, gone)
 			addInstances(a, got.Instances)
-			return a.print()
+			return a.flush()
 		}),
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd
 }
 
-func addInstances(a *answer, is []control.Instance) {
+func addInstances(a *textOutput, is []control.Instance) {
 	var rows []table.Row
 	var waits []string
 	for _, i := range is {
@@ -60,7 +60,7 @@ func addInstances(a *answer, is []control.Instance) {
 		if i.Self {
 			name += " (answers this)"
 		}
-		rows = append(rows, table.Row{name, state, i.Address, i.Version, utc(i.Lease), behind(i.Behind)})
+		rows = append(rows, table.Row{name, state, i.Address, i.Version, utc(i.Lease), formatLedgerLag(i.Behind)})
 		awaited := strings.Join(i.Awaited, ", ")
 		if i.AwaitedCount > 0 {
 			if more := i.AwaitedCount - len(i.Awaited); more > 0 {
@@ -76,11 +76,11 @@ func addInstances(a *answer, is []control.Instance) {
 		rows = columnsOf(rows, short)
 	}
 	a.wholeTable(header, rows, 4)
-	a.list(markWarning, waits)
+	a.list(iconWarning, waits)
 }
 
-// behind formats the number of ledger records that an instance has not acknowledged.
-func behind(records int64) string {
+// formatLedgerLag formats the number of records in the ledger topic that an instance has not acknowledged yet.
+func formatLedgerLag(records int64) string {
 	switch {
 	case records < 0:
 		return "all of it"

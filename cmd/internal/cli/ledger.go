@@ -32,7 +32,7 @@ func ledgerCommand() *cobra.Command {
 }
 
 func ledgerExportCommand() *cobra.Command {
-	var t target
+	var t adminFlags
 	var output string
 	cmd := &cobra.Command{
 		Use: "export", Short: "Save a copy of the ledger, also of one that was just deleted", Args: cobra.NoArgs,
@@ -46,28 +46,28 @@ Exit codes: 0 done, 1 failed, 2 wrong usage.`,
 			if err != nil {
 				return err
 			}
-			s := sittingOf(cmd.Context())
+			s := invocationOf(cmd.Context())
 			if !c.TwoWay() || s.cluster != "" || output == "" {
 				return t.exportLedger(cmd, output)
 			}
-			for _, name := range c.ClusterNames() { // one that is lost must not keep the other from being saved
+			for _, name := range c.ClusterNames() { // If one cluster is lost, the other cluster's ledger must still be exported.
 				s.cluster = name
 				path := strings.TrimSuffix(output, filepath.Ext(output)) + "." + name + filepath.Ext(output)
 				if failed := t.exportLedger(cmd, path); failed != nil {
-					err = errors.Join(err, problem.Errorf("%s", s.way.Wording().Apply(problem.Say("%v", failed))))
+					err = errors.Join(err, problem.Errorf("%s", s.direction.Wording().Apply(problem.Say("%v", failed))))
 				}
 			}
 			return err
 		},
 	}
-	t.flags(cmd)
+	t.register(cmd)
 	cmd.Flags().StringVarP(&output, "output", "o", "",
 		"file to write; it replaces an earlier export if it has all that one's partitions (default: standard output)")
 	return cmd
 }
 
-func (t *target) exportLedger(cmd *cobra.Command, output string) error {
-	_, dest, err := (&partitionFlags{config: t.config, role: named}).load(cmd.Context())
+func (t *adminFlags) exportLedger(cmd *cobra.Command, output string) error {
+	_, dest, err := (&partitionFlags{config: t.config, defaultCluster: noDefaultCluster}).load(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -86,9 +86,10 @@ func (t *target) exportLedger(cmd *cobra.Command, output string) error {
 	return saveLedger(cmd, x, output)
 }
 
-// saveLedger keeps an earlier export beside the new one if that may be the better of the two, as after the ledger's loss.
+// saveLedger writes an export of the ledger to path. An earlier export at path is kept under another name if it may contain something that
+// the new export lacks. That can happen after the ledger was lost.
 func saveLedger(cmd *cobra.Command, x *rescue.Export, path string) error {
-	f, err := createOutput(path)
+	f, err := createExportFile(path)
 	if err != nil {
 		return err
 	}
@@ -102,15 +103,16 @@ func saveLedger(cmd *cobra.Command, x *rescue.Export, path string) error {
 	if err != nil {
 		return err
 	}
-	a := newAnswer(cmd, "Exported the ledger to %s.", path)
+	a := newOutput(cmd, "Exported the ledger to %s.", path)
 	if kept != "" {
-		a.entry(markWarning, "The earlier export may have something that this one lacks, so it is kept as "+kept)
+		a.entry(iconWarning, "The earlier export may have something that this one lacks, so it is kept as "+kept)
 	}
-	return a.print()
+	return a.flush()
 }
 
-// ledgerEntries returns the entries of the brokers' ledger, or those that an instance remembers if that one is lost.
-func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Opt) (entries []ledger.Entry, remembered bool, err error) {
+// ledgerEntries reads the ledger's entries from the brokers. If the ledger is lost there, ledgerEntries returns the entries that a running
+// instance still has in memory, and sets remembered.
+func (t *adminFlags) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Opt) (entries []ledger.Entry, remembered bool, err error) {
 	ctx := cmd.Context()
 	name, err := ledger.Locate(ctx, cl)
 	if err != nil {
@@ -141,11 +143,11 @@ func (t *target) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Op
 		if err == nil {
 			return known, true, nil
 		}
-		isRecord := func(e ledger.Entry) bool {
+		isState := func(e ledger.Entry) bool {
 			k, _ := ledger.ParseKey([]byte(e.Key))
 			return k.Kind == ledger.KindPartitionState
 		}
-		if !slices.ContainsFunc(entries, isRecord) {
+		if !slices.ContainsFunc(entries, isState) {
 			return nil, false, fmt.Errorf("the ledger is missing or lost at the brokers, and no copy came from an instance: %w", err)
 		}
 	}
@@ -177,7 +179,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 			if err != nil {
 				return fmt.Errorf("--input: %w", err)
 			}
-			return withSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s rescue.Destination) error {
+			return withRescueSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s rescue.Destination) error {
 				outcomes, err := s.Import(cmd.Context(), &x, trust)
 				if err != nil {
 					return err
@@ -192,7 +194,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 						})
 					}
 				}
-				return printRescued(cmd, asJSON, outcomes, nil,
+				return printRestored(cmd, asJSON, outcomes, nil,
 					problem.Say("Keep their topics. %s tries to bring them back from their logs.", problem.Run("ledger rebuild")))
 			})
 		},
@@ -205,9 +207,10 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 	return cmd
 }
 
-// withSite calls f with the destination's ledger. As a start does, it creates one that is missing and marks what is lost.
-func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, rescue.Destination) error) error {
-	d.role = named
+// withRescueSite calls f with a reader and a writer of the destination's ledger. Like an instance at startup, it first creates the ledger
+// topic if that is missing, and flags the partitions whose ledger entries are lost.
+func withRescueSite(ctx context.Context, d *partitionFlags, f func(*config.Config, rescue.Destination) error) error {
+	d.defaultCluster = noDefaultCluster
 	c, dest, err := d.load(ctx)
 	if err != nil {
 		return err
@@ -217,7 +220,7 @@ func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, res
 		return err
 	}
 	defer cl.Close()
-	ensuring, cancel := context.WithTimeout(ctx, ledgerWait)
+	ensuring, cancel := context.WithTimeout(ctx, ledgerReadTimeout)
 	defer cancel()
 	if err := ledger.EnsureTopic(ensuring, kadm.NewClient(cl), c.Destination.LedgerReplicationFactor); err != nil {
 		return err
@@ -236,8 +239,9 @@ func withSite(ctx context.Context, d *partitionFlags, f func(*config.Config, res
 	})
 }
 
-// printRescued adds the sentences in done if some partitions are back, and the text left if some are not.
-func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, done []string, left problem.Text) (err error) {
+// printRestored prints the result of `ledger import` or `ledger rebuild`. It adds restoredAdvice if some partitions were restored, and
+// lostAdvice if some partitions are still lost.
+func printRestored(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, restoredAdvice []string, lostAdvice problem.Text) (err error) {
 	var rows []table.Row
 	var problems []string
 	for _, o := range outcomes {
@@ -251,24 +255,24 @@ func printRescued(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, do
 	case asJSON:
 		err = printJSON(cmd.OutOrStdout(), map[string]any{"partitions": outcomes})
 	case len(outcomes) == 0:
-		err = newAnswer(cmd, "No partition is lost, so nothing was changed.").print()
+		err = newOutput(cmd, "No partition is lost, so nothing was changed.").flush()
 	default:
-		a := newAnswer(cmd, "Brought back %d of %s.", len(rows), plural.Of(len(outcomes), "lost partition"))
-		a.list(markBad, problems)
+		a := newOutput(cmd, "Brought back %d of %s.", len(rows), plural.Of(len(outcomes), "lost partition"))
+		a.list(iconBad, problems)
 		if len(problems) > 0 {
-			a.say("%s", left)
+			a.printf("%s", lostAdvice)
 		}
 		if a.wide {
 			a.table(table.Row{"topic", "partition", "is back as"}, rows)
 		}
 		if len(rows) > 0 {
-			a.list(markWarning, done)
-			a.hint("the state in which each is back")
+			a.list(iconWarning, restoredAdvice)
+			a.wideHint("the state in which each is back")
 		}
-		err = a.print()
+		err = a.flush()
 	}
 	if err == nil && len(problems) > 0 {
-		return &saidError{exitFailed}
+		return &reportedError{exitFailed}
 	}
 	return err
 }

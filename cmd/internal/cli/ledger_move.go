@@ -12,8 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
-// movePatience is how long instances get to notice a move, and to let their leases run out.
-const movePatience = 2 * time.Minute
+// ledgerMoveTimeout is how long `ledger move` waits for the instances to notice that the ledger is moving to another topic, and for their
+// leases to expire.
+const ledgerMoveTimeout = 2 * time.Minute
 
 func ledgerMoveCommand() *cobra.Command {
 	var path string
@@ -33,7 +34,7 @@ Exit codes: 0 done or nothing to do, 1 failed, 2 wrong usage.`,
 			}
 			anyMoved := false
 			for _, cluster := range clusters {
-				sittingOf(cmd.Context()).cluster = cluster
+				invocationOf(cmd.Context()).cluster = cluster
 				moved, err := moveLedger(cmd, path)
 				anyMoved = anyMoved || moved
 				switch {
@@ -57,13 +58,14 @@ Exit codes: 0 done or nothing to do, 1 failed, 2 wrong usage.`,
 	return cmd
 }
 
-// clustersOfMove returns a value of --cluster for each ledger to move. The error that asks for a move may be about either cluster.
+// clustersOfMove returns one value of --cluster for each ledger to move. At two sites, it returns both clusters by default, because the
+// error message that told the operator to run `ledger move` may be about either cluster.
 func clustersOfMove(cmd *cobra.Command, path string) ([]string, error) {
 	c, err := config.Load(path)
 	if err != nil {
 		return nil, err
 	}
-	given := sittingOf(cmd.Context()).cluster
+	given := invocationOf(cmd.Context()).cluster
 	if given != "" || !c.TwoWay() {
 		return []string{given}, nil
 	}
@@ -72,12 +74,12 @@ func clustersOfMove(cmd *cobra.Command, path string) ([]string, error) {
 }
 
 func moveLedger(cmd *cobra.Command, path string) (moved bool, _ error) {
-	c, dest, err := (&partitionFlags{config: path, role: named}).load(cmd.Context())
+	c, dest, err := (&partitionFlags{config: path, defaultCluster: noDefaultCluster}).load(cmd.Context())
 	if err != nil {
 		return false, err
 	}
 	m := rescue.Mover{
-		Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), WaitTimeout: movePatience,
+		Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), WaitTimeout: ledgerMoveTimeout,
 		Progress: func(step string) { fmt.Fprintln(cmd.ErrOrStderr(), step) },
 	}
 	return m.Move(cmd.Context())

@@ -35,15 +35,15 @@ func ledgerRebuildCommand() *cobra.Command {
 	var clientsOn string
 	cmd := &cobra.Command{Use: "rebuild", Short: "Bring lost partitions back from their logs", Long: rebuildLong, Args: cobra.NoArgs}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if asIs && !d.named() {
+		if asIs && !d.hasSelection() {
 			return &usageError{errors.New("--as-is needs --topic, --regex or --all")}
 		}
 		if !slices.Contains([]string{"", "source", "destination"}, clientsOn) {
 			return &usageError{errors.New("--clients-on takes source or destination")}
 		}
 		ctx := cmd.Context()
-		return withSite(ctx, &d, func(c *config.Config, s rescue.Destination) error {
-			topics, err := origins(ctx, c, &d, s.View)
+		return withRescueSite(ctx, &d, func(c *config.Config, s rescue.Destination) error {
+			topics, err := lostTopicOrigins(ctx, c, &d, s.View)
 			if err != nil {
 				return err
 			}
@@ -51,7 +51,7 @@ func ledgerRebuildCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			clients, err := sides(c, s.View, result, clientsOn)
+			clients, err := clientLocations(c, s.View, result, clientsOn)
 			if err == nil {
 				err = s.Store(ctx, result, clients)
 			}
@@ -66,13 +66,13 @@ func ledgerRebuildCommand() *cobra.Command {
 			if asIs {
 				done = []string{"Their clients now get the brokers' offsets"}
 			}
-			return printRescued(cmd, asJSON, result.Outcomes, done,
+			return printRestored(cmd, asJSON, result.Outcomes, done,
 				problem.Say("Keep their topics, which may hold the only copy. Import an export if there is one. "+
 					"Otherwise --as-is serves them with the brokers' offsets, and their consumers must be set anew."))
 		})
 	}
 	configFlag(cmd, &d.config)
-	d.sel.flags(cmd, true)
+	d.sel.register(cmd, true)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	cmd.Flags().BoolVar(&asIs, "as-is", false,
@@ -83,13 +83,14 @@ func ledgerRebuildCommand() *cobra.Command {
 	return cmd
 }
 
-// origins returns the selected lost topics. Each gets the only mirror that selects it, or the one that --mirror names.
-// A topic is lost if Lockstep has mirrored it, but the ledger no longer has its state.
-func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.TopicOrigin, error) {
+// lostTopicOrigins returns the selected lost topics, each with its mirror and source. A topic is lost if Lockstep has mirrored it, but the
+// ledger no longer has its state. A topic's mirror is the mirror given with --mirror, or else the only mirror whose configuration selects
+// the topic.
+func lostTopicOrigins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.TopicOrigin, error) {
 	out := map[string]rescue.TopicOrigin{}
-	claims := map[string]int{}
+	matches := map[string]int{}
 	for topic := range view.Topics() {
-		if view.Lost(topic) && d.takesTopic(topic) {
+		if view.Lost(topic) && d.selectsTopic(topic) {
 			out[topic] = rescue.TopicOrigin{Mirror: d.sel.Mirror}
 		}
 	}
@@ -101,25 +102,25 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 	for i := range c.Mirrors {
 		m := &c.Mirrors[i]
 		if len(out) == 0 {
-			// No lost topic is selected, so no source has to be asked.
+			// No lost topic is selected, so no source has to be contacted.
 			continue
 		}
 		if d.sel.Mirror != "" && d.sel.Mirror != m.Name {
-			// --mirror names another mirror.
+			// --mirror selects a different mirror.
 			continue
 		}
 		filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 		if err != nil {
 			return nil, err
 		}
-		source := sourceTopics(ctx, c, m)
+		source := sourceMetadata(ctx, c, m)
 		for topic := range out {
 			if d.sel.Mirror == "" && !filter.Match(topic) {
 				continue
 			}
 			out[topic] = rescue.TopicOrigin{Mirror: m.Name, Cluster: source.Cluster, TopicID: ledger.ID(source.Topics[topic].ID)}
-			claims[topic]++
-			if claims[topic] > 1 {
+			matches[topic]++
+			if matches[topic] > 1 {
 				out[topic] = rescue.TopicOrigin{}
 			}
 		}
@@ -127,8 +128,9 @@ func origins(ctx context.Context, c *config.Config, d *partitionFlags, view *led
 	return out, nil
 }
 
-// sourceTopics returns nothing if the source doesn't answer. A rebuild must do without it, as a failover does.
-func sourceTopics(ctx context.Context, c *config.Config, m *config.Mirror) (md kadm.Metadata) {
+// sourceMetadata returns the metadata of a mirror's source, or empty metadata if the source doesn't respond. Like a failover, a rebuild
+// must work without the source.
+func sourceMetadata(ctx context.Context, c *config.Config, m *config.Mirror) (md kadm.Metadata) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if opts, err := sourceOptions(ctx, c, m); err == nil {
@@ -141,26 +143,28 @@ func sourceTopics(ctx context.Context, c *config.Config, m *config.Mirror) (md k
 	return md
 }
 
-// sides returns, by mirror, the cluster that a front's clients use, for each front of which the ledger has lost that fact. They
-// are on the source if every partition was still mirrored. Otherwise only the operator knows, and told is the value of
-// --clients-on.
-func sides(c *config.Config, view *ledger.View, result *rescue.RebuildResult, told string) (map[string]epoch.Side, error) {
+// clientLocations returns which cluster the clients of each front use, keyed by the front's mirror. It covers only the fronts for which the
+// ledger has lost this information.
+//
+// If every rebuilt partition was still being mirrored, the clients are on the source. Otherwise the operator must say where the clients are
+// with --clients-on, whose value is clientsOn.
+func clientLocations(c *config.Config, view *ledger.View, result *rescue.RebuildResult, clientsOn string) (map[string]epoch.Side, error) {
 	out := map[string]epoch.Side{}
 	mirrored := !slices.ContainsFunc(result.Outcomes, func(o rescue.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {
 		switch {
 		case l.FrontMirror == "":
-			// Cutover names the mirror of a front. Any other listener always leads to the destination.
+			// This listener is not a front, because Cutover is empty. Such a listener always leads to the destination.
 		case c.TwoWay():
-			// Both clusters have a ledger, and the other one still knows where the clients are.
+			// Both clusters have a ledger, and the other cluster's ledger still says which cluster the clients use.
 		case view.ClientLocation(l.FrontMirror).Known:
-			// This ledger still knows where the clients are, and a guess must not replace that.
+			// This ledger still says which cluster the clients use, and a guess must not overwrite that.
 		case len(result.Outcomes) == 0:
-			// The rebuild has found no partition to bring back.
-		case told == "" && !mirrored:
+			// The rebuild has found no partition to restore.
+		case clientsOn == "" && !mirrored:
 			return nil, fmt.Errorf("only the ledger knew which cluster the front of mirror %q showed: "+
 				"say it with --clients-on source or --clients-on destination", l.FrontMirror)
-		case told == epoch.SideDestination.String():
+		case clientsOn == epoch.SideDestination.String():
 			out[l.FrontMirror] = epoch.SideDestination
 		default:
 			out[l.FrontMirror] = epoch.SideSource

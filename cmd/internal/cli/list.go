@@ -16,14 +16,14 @@ import (
 )
 
 func listCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the mirrors of a running Lockstep",
 		Long:  "List the configured mirrors, and any other mirror that still has partitions in the ledger.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
-		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
+		RunE: to.withClient(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
 			var got struct {
 				Mirrors []control.MirrorStatus `json:"mirrors"`
 			}
@@ -47,19 +47,19 @@ func listCommand() *cobra.Command {
 			if waves > 0 {
 				has += " and " + plural.Of(waves, "wave")
 			}
-			a := newAnswer(cmd, "Lockstep has %s, with %s of %s.", has, plural.Of(partitions, "partition"), plural.Of(topics, "topic"))
+			a := newOutput(cmd, "Lockstep has %s, with %s of %s.", has, plural.Of(partitions, "partition"), plural.Of(topics, "topic"))
 			addMirrors(a, got.Mirrors)
-			return a.print()
+			return a.flush()
 		}),
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd
 }
 
-func addMirrors(a *answer, ms []control.MirrorStatus) {
-	var remarks alike
+func addMirrors(a *textOutput, ms []control.MirrorStatus) {
+	var remarks remarkList
 	rows := make([]table.Row, 0, len(ms))
 	for _, m := range ms {
 		source := m.Source
@@ -71,24 +71,24 @@ func addMirrors(a *answer, ms []control.MirrorStatus) {
 			name = "wave " + m.Name
 			source = "a wave of " + m.WaveOf
 		}
-		var notes []string
+		var details []string
 		if m.SourceUnreachableSince != nil {
-			notes = append(notes, "the source has been unreachable since "+utc(*m.SourceUnreachableSince)+": "+m.SourceError)
+			details = append(details, "the source has been unreachable since "+utc(*m.SourceUnreachableSince)+": "+m.SourceError)
 		}
 		if m.Deleted {
-			notes = append(notes, "deleted")
+			details = append(details, "deleted")
 		}
 		if !m.Declared {
-			notes = append(notes, "not in this instance's configuration")
+			details = append(details, "not in this instance's configuration")
 		}
 		if m.UncleanLeaderElection && a.wide {
-			notes = append(notes, "unclean elections supported")
+			details = append(details, "unclean elections supported")
 		}
 		for _, id := range slices.Sorted(maps.Keys(m.ConfiguredDifferently)) {
-			notes = append(notes, fmt.Sprintf("instance %s has other settings: %s", id, strings.Join(m.ConfiguredDifferently[id], ", ")))
+			details = append(details, fmt.Sprintf("instance %s has other settings: %s", id, strings.Join(m.ConfiguredDifferently[id], ", ")))
 		}
-		remarks.add(name, strings.Join(notes, "; "))
-		rows = append(rows, table.Row{m.Name, source, m.Topics, m.Partitions, states(m.States), mirrorLag(m), strings.Join(notes, "; ")})
+		remarks.add(name, strings.Join(details, "; "))
+		rows = append(rows, table.Row{m.Name, source, m.Topics, m.Partitions, formatStates(m.States), mirrorLag(m), strings.Join(details, "; ")})
 	}
 	header := table.Row{"mirror", "source", "topics", "partitions", "states", "lag", "notes"}
 	if a.wide {
@@ -97,7 +97,7 @@ func addMirrors(a *answer, ms []control.MirrorStatus) {
 	}
 	short := []int{0, 1, 2, 4, 5}
 	a.wholeTable(columns(header, short), columnsOf(rows, short), 2, 4)
-	a.listAlike(markWarning, remarks)
+	a.listRemarks(iconWarning, remarks)
 }
 
 // mirrorLag formats a mirror's lag, and says if it is unknown for some partitions.
@@ -111,8 +111,8 @@ func mirrorLag(m control.MirrorStatus) string {
 	return fmt.Sprintf("%d, unknown for %d", m.Lag, m.Unmeasured)
 }
 
-// states formats counts by state, as in "1 FAILED, 2 MIRRORING".
-func states(m map[ledger.State]int) string {
+// formatStates formats the number of partitions in each state, as in "1 FAILED, 2 MIRRORING".
+func formatStates(m map[ledger.State]int) string {
 	var out []string
 	for _, s := range slices.Sorted(maps.Keys(m)) {
 		out = append(out, fmt.Sprintf("%d %s", m[s], s))

@@ -10,150 +10,158 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// These marks begin the entries of an answer.
+// These icons begin the list entries in a command's output, and show how serious each entry is.
 const (
-	markBad     = "✗"
-	markWarning = "!"
-	markGood    = "✓"
+	iconBad     = "✗"
+	iconWarning = "!"
+	iconGood    = "✓"
 )
 
-// mostEntries is how many entries of a list, or rows of a table, an answer has without --wide.
-const mostEntries = 5
+// maxEntries is how many entries of a list, or rows of a table, a command prints without --wide.
+const maxEntries = 5
 
-// Entries end linesBelow lines above a terminal's edge, which leaves room for the end of the answer. Even a low terminal
-// gets linesOfScreen lines.
+// These constants limit the height of lists on a terminal. A list ends reservedLines lines before the screen is full, to leave room for the
+// rest of the output. But however small the terminal is, the output may have minOutputLines lines.
 const (
-	linesOfScreen = 24
-	linesBelow    = 6
+	minOutputLines = 24
+	reservedLines  = 6
 )
 
-// answer is what a verb prints for a person: the result in a sentence, and then only what needs attention. It fits the
-// terminal. With --wide it holds everything.
-type answer struct {
+// textOutput is a builder for the human-readable output of a command. The output begins with the result in one sentence, and then lists
+// only what needs attention, shortened to fit the terminal. With --wide, nothing is omitted.
+type textOutput struct {
 	cmd  *cobra.Command
 	wide bool
 	text strings.Builder
-	// commands are those that its sentences may name. Only these get the operator's flags, and are listed below a table.
-	commands suggested
+	// commands holds the command lines that the output's sentences may suggest. Only these command lines are completed with the operator's
+	// flags, and are listed in full below a table that mentions them.
+	commands commandSet
 }
 
-// wideFlag adds --wide to a verb whose answer leaves something out.
+// wideFlag adds --wide to a command whose default output omits some details.
 func wideFlag(cmd *cobra.Command) {
 	cmd.Flags().Bool("wide", false, "print everything, not only what needs attention")
 }
 
-// isWide is false for a verb without the flag.
+// isWide reports whether the user gave --wide. It returns false for a command that has no such flag.
 func isWide(cmd *cobra.Command) bool {
 	wide, err := cmd.Flags().GetBool("wide")
 	return err == nil && wide
 }
 
-// newAnswer begins an answer with its result.
-func newAnswer(cmd *cobra.Command, format string, args ...any) *answer {
-	a := &answer{cmd: cmd, wide: isWide(cmd), commands: suggested{}}
-	a.say(format, args...)
+// newOutput returns a textOutput that begins with the given sentence, which states the command's result.
+func newOutput(cmd *cobra.Command, format string, args ...any) *textOutput {
+	a := &textOutput{cmd: cmd, wide: isWide(cmd), commands: commandSet{}}
+	a.printf(format, args...)
 	return a
 }
 
-// say adds a paragraph, unless it is empty. Spaces at its beginning indent it. It formats as [problem.Say] does.
-func (a *answer) say(format string, args ...any) {
+// printf formats a paragraph as [problem.Say] does, and adds it to the output unless it is empty. Leading spaces indent the whole
+// paragraph.
+func (a *textOutput) printf(format string, args ...any) {
 	s := printable(a.commands.Sprintf(format, args...))
 	if strings.TrimSpace(s) != "" {
-		a.text.WriteString(forPerson(a.cmd, s, terminalWidth(a.cmd.OutOrStdout()), a.commands.In(s)...) + "\n")
+		a.text.WriteString(formatMessage(a.cmd, s, terminalWidth(a.cmd.OutOrStdout()), a.commands.MentionedIn(s)...) + "\n")
 	}
 }
 
-// gap adds an empty line.
-func (a *answer) gap() { a.text.WriteString("\n") }
+// blankLine adds an empty line to the output.
+func (a *textOutput) blankLine() { a.text.WriteString("\n") }
 
-// command adds a command on a line of its own, unless it is empty.
-func (a *answer) command(c problem.Command) {
+// command adds a suggested command line to the output, on a line of its own. It does nothing if c is nil.
+func (a *textOutput) command(c problem.Command) {
 	if c != nil {
 		a.text.WriteString("  $ " + printable(wording(a.cmd).Command(c).String()) + "\n")
 	}
 }
 
-// entry adds a sentence with a mark, unless it is empty.
-func (a *answer) entry(mark, text string) {
+// entry adds a list entry, which is an icon followed by a sentence. It does nothing if text is empty.
+func (a *textOutput) entry(icon, text string) {
 	if text != "" {
-		a.say("%s %s", mark, withFullStop(text))
+		a.printf("%s %s", icon, withFullStop(text))
 	}
 }
 
-// list adds entries of one kind, of which there may be thousands.
-func (a *answer) list(mark string, texts []string) {
-	a.some(len(texts), mostEntries, func(i int) { a.entry(mark, texts[i]) })
+// list adds one entry with the given icon for each text. There may be thousands of texts, so without --wide it adds only the first few.
+func (a *textOutput) list(icon string, texts []string) {
+	a.addLimited(len(texts), maxEntries, func(i int) { a.entry(icon, texts[i]) })
 }
 
-// some adds the first of n entries, and counts the rest. An entry may quote a broker, so its height is known only when it
-// is written. At a terminal, one that would push the result off the screen is taken back, unless it is the first.
-func (a *answer) some(n, most int, add func(i int)) {
+// addLimited calls add for the first few of n entries, as limit allows, and then adds a line that counts the omitted entries.
+//
+// On a terminal, an entry that would scroll the command's result off the screen is removed again, unless it is the first entry. The height
+// of an entry is known only after it has been added, because the entry may quote a broker's message.
+func (a *textOutput) addLimited(n, limit int, add func(i int)) {
 	_, height := terminalSize(a.cmd.OutOrStdout())
-	shown := a.shown(n, most)
+	shown := a.shownCount(n, limit)
 	for i := range shown {
 		before := a.text.String()
 		add(i)
-		// The output must fit only a terminal, and height is 0 for a file or a pipe. With --wide it may scroll, so that nothing
-		// is left out.
+		// The height is limited only on a terminal; for a file or a pipe, height is 0. With --wide, the output may scroll, so that nothing
+		// is omitted.
 		mustFit := height > 0 && !a.wide
-		if i > 0 && mustFit && strings.Count(a.text.String(), "\n") > max(height-linesBelow, linesOfScreen) {
+		if i > 0 && mustFit && strings.Count(a.text.String(), "\n") > max(height-reservedLines, minOutputLines) {
 			a.text.Reset()
 			a.text.WriteString(before)
 			shown = i
 			break
 		}
 	}
-	a.more(n - shown)
+	a.addOmittedCount(n - shown)
 }
 
-// table adds a table, unless it has no rows. The columns in sentences, which count from 1, are wrapped.
-func (a *answer) table(header table.Row, rows []table.Row, sentences ...int) {
-	shown := a.shown(len(rows), mostEntries)
+// table adds a table to the output, unless there are no rows. Without --wide, it adds only the first few rows. sentences lists the columns
+// whose text is wrapped, counted from 1.
+func (a *textOutput) table(header table.Row, rows []table.Row, sentences ...int) {
+	shown := a.shownCount(len(rows), maxEntries)
 	a.wholeTable(header, rows[:shown], sentences...)
-	a.more(len(rows) - shown)
+	a.addOmittedCount(len(rows) - shown)
 }
 
-// wholeTable is like table, for rows that the user has asked for by name.
-func (a *answer) wholeTable(header table.Row, rows []table.Row, sentences ...int) {
+// wholeTable adds a table as [textOutput.table] does, but never omits rows. It is for rows that the user has selected explicitly.
+func (a *textOutput) wholeTable(header table.Row, rows []table.Row, sentences ...int) {
 	if len(rows) > 0 {
 		a.text.WriteString(tableText(a.cmd.OutOrStdout(), a.commands, header, rows, sentences...))
 	}
 }
 
-// shown returns how many of n things to show. One more takes no more room than the line that would count it.
-func (a *answer) shown(n, most int) int {
-	if a.wide || n <= most+1 {
+// shownCount returns how many of n entries to show. If n exceeds limit by only one, all entries are shown, because the extra entry takes no
+// more room than the line "and 1 more".
+func (a *textOutput) shownCount(n, limit int) int {
+	if a.wide || n <= limit+1 {
 		return n
 	}
-	return most
+	return limit
 }
 
-func (a *answer) more(n int) {
+func (a *textOutput) addOmittedCount(n int) {
 	if n > 0 {
-		a.say("… and %d more, which --wide shows.", n)
+		a.printf("… and %d more, which --wide shows.", n)
 	}
 }
 
-// hint says what --wide would add.
-func (a *answer) hint(what string) {
+// wideHint adds a sentence that says what --wide would show in addition. It does nothing if --wide was given.
+func (a *textOutput) wideHint(what string) {
 	if !a.wide {
-		a.say("--wide shows %s.", what)
+		a.printf("--wide shows %s.", what)
 	}
 }
 
-func (a *answer) print() error {
+func (a *textOutput) flush() error {
 	_, err := io.WriteString(verbatim(a.cmd.OutOrStdout()), a.text.String())
 	return err
 }
 
-// alike collects sentences about named things, so that things with the same sentence share one entry.
-type alike struct {
+// remarkList collects remarks about partitions, topics or groups for a command's output. It groups their names by the remark's text, so
+// that each distinct remark is printed once, with the names that it applies to.
+type remarkList struct {
 	texts []string
 	names map[string][]string
 }
 
-// add ignores an empty text, and a name that it has just got for the same text.
-func (l *alike) add(name, text string) {
+// add records that the remark text applies to name. It ignores an empty text. It also ignores name if that is the name that was last added
+// for the same text.
+func (l *remarkList) add(name, text string) {
 	if l.names == nil {
 		l.names = map[string][]string{}
 	}
@@ -168,17 +176,17 @@ func (l *alike) add(name, text string) {
 	}
 }
 
-// listAlike adds the entry "names: text" for each text.
-func (a *answer) listAlike(mark string, l alike) {
+// listRemarks adds one list entry of the form "names: text" for each distinct remark in l.
+func (a *textOutput) listRemarks(icon string, l remarkList) {
 	var entries []string
 	for _, text := range l.texts {
-		names := someOf(l.names[text])
+		names := listSome(l.names[text])
 		if a.wide {
 			names = strings.Join(l.names[text], ", ")
 		}
 		entries = append(entries, names+": "+text)
 	}
-	a.list(mark, entries)
+	a.list(icon, entries)
 }
 
 func withFullStop(s string) string {

@@ -29,15 +29,15 @@ const (
 // onScreen runs a command line at a terminal. It returns what a person sees after the progress.
 func onScreen(t testing.TB, width int, args ...string) (out string, code int) {
 	t.Helper()
-	cmd := root()
+	cmd := rootCommand()
 	answer := &screen{width: width}
 	progress := &screen{width: width}
 	cmd.SetOut(answer)
 	cmd.SetErr(progress)
 	cmd.SetArgs(args)
 	err := cmd.ExecuteContext(t.Context())
-	if err != nil && !errors.As(err, new(*saidError)) {
-		answer.WriteString(fit("lockstep: "+err.Error(), width) + "\n")
+	if err != nil && !errors.As(err, new(*reportedError)) {
+		answer.WriteString(wrapLines("lockstep: "+err.Error(), width) + "\n")
 	}
 	requireFits(t, progress.String(), width)
 	return answer.String(), exitCode(err)

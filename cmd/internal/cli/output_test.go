@@ -28,8 +28,8 @@ func TestFitKeepsCommandsWhole(t *testing.T) {
 		"kafka-acls.sh --add --operation Read":               "kafka-acls.sh --add --operation Read",
 		"lockstep: the source does not answer\nshort  line":  "lockstep: the source\ndoes not answer\nshort  line",
 	} {
-		require.Equal(t, want, fit(text, 20))
-		require.Equal(t, text, fit(text, 0), "a pipe gets whole lines")
+		require.Equal(t, want, wrapLines(text, 20))
+		require.Equal(t, text, wrapLines(text, 0), "a pipe gets whole lines")
 	}
 }
 
@@ -40,16 +40,16 @@ func TestAnAnswerCountsWhatItLeavesOut(t *testing.T) {
 		cmd.SetOut(out)
 		require.NoError(t, cmd.ParseFlags(flags))
 		var rows []table.Row
-		var troubles alike
+		var troubles remarkList
 		for i := range 36 {
 			rows = append(rows, table.Row{i})
 			troubles.add(fmt.Sprint("t", i), fmt.Sprintf("cause %d: context deadline exceeded", i/2))
 		}
-		a := newAnswer(cmd, "It has failed.")
-		a.listAlike(markBad, troubles)
+		a := newOutput(cmd, "It has failed.")
+		a.listRemarks(iconBad, troubles)
 		a.table(table.Row{"n"}, rows)
-		a.hint("the rest")
-		require.NoError(t, a.print())
+		a.wideHint("the rest")
+		require.NoError(t, a.flush())
 		return out.String()
 	}
 	require.Regexp(t, `(?s)^It has failed\.\n✗ t0, t1: cause 0: no answer in time\.\n.*t9: [^\n]*\n… and 13 more, .* 4 │\n└[^\n]*\n… and 31 more, .*the rest\.\n$`, printed())
@@ -60,18 +60,18 @@ func TestLongTroublesLeaveTheVerdictOnTheScreen(t *testing.T) {
 	printed := func(words int, wide bool) string {
 		cmd := &cobra.Command{}
 		cmd.SetOut(&screen{width: columnsOfScreen})
-		o := notKnown("the troubles are long")
-		for i := range mostTroubles + 1 {
+		o := unknownOverview("the troubles are long")
+		for i := range maxProblems + 1 {
 			o.Verdict.Troubles = append(o.Verdict.Troubles, verdict.Trouble{
 				Title: fmt.Sprint("trouble ", i), Cause: strings.Repeat("word ", words), Remedy: "Mend it.", Command: problem.Tool("true"),
 			})
 		}
-		return firstScreen(cmd, o, wide).text.String()
+		return verdictOutput(cmd, o, wide).text.String()
 	}
 	for words := 1; words <= 200; words++ {
 		out := printed(words, false)
-		require.LessOrEqual(t, strings.Count(out, "\n"), linesOfScreen+1, out)
-		if left := mostTroubles + 1 - strings.Count(out, "Cause: "); left > 0 {
+		require.LessOrEqual(t, strings.Count(out, "\n"), minOutputLines+1, out)
+		if left := maxProblems + 1 - strings.Count(out, "Cause: "); left > 0 {
 			require.Contains(t, out, fmt.Sprintf("… and %d more", left))
 		}
 	}

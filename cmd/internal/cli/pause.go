@@ -7,8 +7,8 @@ import (
 )
 
 func pauseCommand() *cobra.Command {
-	return (&verb{
-		done: "Paused: Lockstep no longer copies %s. Clients can still read what is here.",
+	return (&stateCommand{
+		successText: "Paused: Lockstep no longer copies %s. Clients can still read what is here.",
 	}).command(control.Pause, "Pause mirroring, and keep the topics read-only",
 		"Pause mirroring. Clients can still read the mirrored records, and still can't write. "+
 			"Every selected partition must be MIRRORING. "+

@@ -10,10 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Any client chooses its group's name, and brokers' messages repeat such names. Everything that a verb prints therefore
-// passes one of the functions in this file.
+// A client can give its group any name, and brokers repeat such names in their messages. So everything that a command prints goes through
+// one of the functions in this file, which neutralise control characters.
 
-// printable returns s as one line that can't steer a terminal.
+// printable replaces each unprintable character of s with a space. The result is a single line without terminal control sequences.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
@@ -23,7 +23,7 @@ func printable(s string) string {
 	}, s)
 }
 
-// printableLines is like printable, but keeps the lines apart.
+// printableLines replaces each unprintable character of s with a space, except for line breaks.
 func printableLines(s string) string {
 	lines := strings.Split(s, "\n")
 	for i := range lines {
@@ -32,7 +32,8 @@ func printableLines(s string) string {
 	return strings.Join(lines, "\n")
 }
 
-// printableName returns a name as it is, or quoted if it could pass for another name or for a command.
+// printableName quotes a name that contains unprintable characters or backticks, because such a name could be mistaken for another name or
+// for a suggested command. Other names are returned unchanged.
 func printableName(s string) string {
 	if printable(s) == s && !strings.Contains(s, "`") {
 		return s
@@ -40,7 +41,8 @@ func printableName(s string) string {
 	return problem.Quoted(s)
 }
 
-// jsonWriter escapes the characters that JSON allows raw but that steer a terminal. The values stay the same.
+// jsonWriter is an io.Writer for JSON output that escapes unprintable characters. JSON allows some of these characters unescaped, but a
+// terminal could interpret them as control sequences. The decoded values stay the same.
 type jsonWriter struct{ to io.Writer }
 
 func (w jsonWriter) Write(b []byte) (int, error) {

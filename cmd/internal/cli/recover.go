@@ -7,7 +7,7 @@ import (
 )
 
 func recoverCommand() *cobra.Command {
-	v := &verb{done: "Recovered: nothing is FAILED in %s."}
+	v := &stateCommand{successText: "Recovered: nothing is FAILED in %s."}
 	cmd := v.command(control.Recover, "Try FAILED partitions again",
 		"Try FAILED partitions again after you have removed the cause. Each returns to its previous state, and its count of retries\n"+
 			"begins at 0.\nPartitions that are not FAILED are left alone.")

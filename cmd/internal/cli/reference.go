@@ -10,7 +10,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// referenceCommand prints the source of the man page, or with --brief docs/reference/cli.md (make docs).
+// referenceCommand returns the hidden command that prints the Markdown source of the man page. With --brief, the command prints
+// docs/reference/cli.md instead, which is how `make docs` generates that page.
 func referenceCommand() *cobra.Command {
 	var short bool
 	cmd := &cobra.Command{
@@ -37,8 +38,8 @@ Most commands ask any running instance. A change is stored in the ledger, so it 
 line or that instance is gone. Running the same command again waits for it.
 `
 
-// verbsOf returns the commands below c that can run.
-func verbsOf(c *cobra.Command) (all []*cobra.Command) {
+// runnableCommands returns the commands below c that can be run, at any depth. It skips hidden commands, help and completion.
+func runnableCommands(c *cobra.Command) (all []*cobra.Command) {
 	for _, sub := range c.Commands() {
 		if sub.Hidden || sub.Name() == "help" || sub.Name() == "completion" {
 			continue
@@ -46,12 +47,12 @@ func verbsOf(c *cobra.Command) (all []*cobra.Command) {
 		if sub.Runnable() {
 			all = append(all, sub)
 		}
-		all = append(all, verbsOf(sub)...)
+		all = append(all, runnableCommands(sub)...)
 	}
 	return all
 }
 
-// flagsOf returns the flags that a reference lists for c.
+// flagsOf returns the flags of c that the command-line reference lists.
 func flagsOf(c *cobra.Command) (all []*pflag.Flag) {
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Name != "help" && !f.Hidden {
@@ -61,8 +62,8 @@ func flagsOf(c *cobra.Command) (all []*pflag.Flag) {
 	return all
 }
 
-// spelled returns a flag's names and its default, in Markdown.
-func spelled(f *pflag.Flag) (name, def string) {
+// formatFlag returns a flag's names and its default value, in Markdown.
+func formatFlag(f *pflag.Flag) (name, def string) {
 	name = "`--" + f.Name + "`"
 	if f.Shorthand != "" {
 		name = "`-" + f.Shorthand + "`, " + name
@@ -73,19 +74,20 @@ func spelled(f *pflag.Flag) (name, def string) {
 	return name, def
 }
 
-// commonFrom is how many verbs must share a flag before it is listed only once.
-const commonFrom = 5
+// commonFlagThreshold is how many commands must share a flag for the brief reference to list the flag only once, under "Common flags".
+const commonFlagThreshold = 5
 
-// briefReference returns the manual's page: each verb in a line, with the flags and exit codes that are its own.
+// briefReference returns the manual's command-line reference. The page describes each command in one line, followed by the flags and exit
+// codes that are specific to the command.
 func briefReference(root *cobra.Command) string {
 	line := func(f *pflag.Flag) string {
-		name, def := spelled(f)
+		name, def := formatFlag(f)
 		if def != "" {
 			name += " (" + def + ")"
 		}
 		return "- " + name + ": " + f.Usage + "\n"
 	}
-	all := slices.DeleteFunc(verbsOf(root), olderVerb)
+	all := slices.DeleteFunc(runnableCommands(root), isLegacyCommand)
 	users := map[string]int{}
 	for _, c := range all {
 		for _, f := range flagsOf(c) {
@@ -104,9 +106,9 @@ func briefReference(root *cobra.Command) string {
 		gap := "\n"
 		for _, f := range flagsOf(c) {
 			switch text := line(f); {
-			case users[text] >= commonFrom:
+			case users[text] >= commonFlagThreshold:
 				common[f.Name] = text
-			case !olderFlag(c, f):
+			case !isLegacyFlag(c, f):
 				own.WriteString(gap + text)
 				gap = ""
 			}
@@ -126,7 +128,7 @@ func briefReference(root *cobra.Command) string {
 func reference(root *cobra.Command) string {
 	var b strings.Builder
 	b.WriteString("# Command-line reference\n\n" + conventions + "\n| command | what it does |\n|---|---|\n")
-	all := verbsOf(root)
+	all := runnableCommands(root)
 	for _, c := range all {
 		fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", c.CommandPath(), strings.ReplaceAll(c.CommandPath(), " ", "-"), c.Short)
 	}
@@ -141,7 +143,7 @@ func reference(root *cobra.Command) string {
 		}
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| flag | default | what |\n|---|---|---|\n", c.CommandPath(), long)
 		for _, f := range flagsOf(c) {
-			name, def := spelled(f)
+			name, def := formatFlag(f)
 			fmt.Fprintf(&b, "| %s | %s | %s |\n", name, def, f.Usage)
 		}
 	}

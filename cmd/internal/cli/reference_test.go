@@ -10,5 +10,5 @@ import (
 func TestReferenceIsCurrent(t *testing.T) {
 	have, err := os.ReadFile("../../../docs/reference/cli.md")
 	require.NoError(t, err, "run: make docs")
-	require.Equal(t, briefReference(root()), string(have), "docs/reference/cli.md differs from the code: run make docs")
+	require.Equal(t, briefReference(rootCommand()), string(have), "docs/reference/cli.md differs from the code: run make docs")
 }

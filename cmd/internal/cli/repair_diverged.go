@@ -15,7 +15,7 @@ import (
 )
 
 func divergedCommand() *cobra.Command {
-	return withDefault(divergedListCommand, "diverged", "List, export or import the records that were cut",
+	return groupWithDefault(divergedListCommand, "diverged", "List, export or import the records that were cut",
 		divergedExportCommand(), divergedImportCommand())
 }
 
@@ -47,7 +47,7 @@ func divergedListCommand() *cobra.Command {
 			}
 			rows := []row{}
 			foreign := 0
-			open, err := d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
+			open, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 				rs, err := s.Ranges(cmd.Context())
 				for _, r := range rs {
 					rows = append(rows, row{p.Topic, p.Partition, r})
@@ -59,22 +59,22 @@ func divergedListCommand() *cobra.Command {
 				return err
 			}
 			if asJSON {
-				answer := map[string]any{"ranges": rows, "unknown_batches": foreign}
+				result := map[string]any{"ranges": rows, "unknown_batches": foreign}
 				if len(open) > 0 {
-					answer["unjudged"] = open
+					result["unjudged"] = open
 				}
-				return errors.Join(printJSON(cmd.OutOrStdout(), answer), unjudgedError(open))
+				return errors.Join(printJSON(cmd.OutOrStdout(), result), incompleteScanError(open))
 			}
 			if len(rows) == 0 && len(open) > 0 {
-				return unjudgedError(open)
+				return incompleteScanError(open)
 			}
 			if len(rows) == 0 && foreign == 0 {
-				a := newAnswer(cmd, "No cut has left records behind.")
-				if s := sittingOf(cmd.Context()); s.twoLedgers {
-					a.say("That holds for cluster %s. %s looks at the other.",
-						s.way.To, d.suggest("diverged list").With("--cluster", s.way.From))
+				a := newOutput(cmd, "No cut has left records behind.")
+				if s := invocationOf(cmd.Context()); s.twoLedgers {
+					a.printf("That holds for cluster %s. %s looks at the other.",
+						s.direction.To, d.suggest("diverged list").With("--cluster", s.direction.From))
 				}
-				return a.print()
+				return a.flush()
 			}
 			header := table.Row{"topic", "partition", "first offset", "last offset", "epoch", "records", "origin", "earliest", "latest"}
 			var trs []table.Row
@@ -85,7 +85,7 @@ func divergedListCommand() *cobra.Command {
 					r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, r.Origin, timestamp(r.MinTime), timestamp(r.MaxTime),
 				})
 			}
-			a := newAnswer(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
+			a := newOutput(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
 			short := []int{0, 1, 2, 3, 5, 6}
 			if !a.wide {
 				header = columns(header, short)
@@ -93,14 +93,14 @@ func divergedListCommand() *cobra.Command {
 			}
 			a.table(header, trs)
 			if foreign > 0 {
-				a.entry(markWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). "+
+				a.entry(iconWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). "+
 					"Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
 			}
-			a.say("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl"))
-			return errors.Join(a.print(), unjudgedError(open))
+			a.printf("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl"))
+			return errors.Join(a.flush(), incompleteScanError(open))
 		},
 	}
-	d.flags(cmd)
+	d.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd
@@ -120,12 +120,12 @@ transaction with commit, the offset of its marker. The import needs that to reco
 
 ` + exitCodes,
 	}
-	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
-		open, err := d.each(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
+	return d.setUpExport(cmd, func(ctx context.Context, to *json.Encoder) error {
+		open, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 			return s.Each(ctx, func(r diverged.Record) error {
 				return to.Encode(diverged.Line{Topic: p.Topic, Partition: p.Partition, Record: r})
 			})
 		})
-		return errors.Join(err, unjudgedError(open))
+		return errors.Join(err, incompleteScanError(open))
 	})
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
+// importFlags holds the flags of `lockstep diverged import`, which reads an exported file of diverged records and appends them to the
+// cluster that the clients use.
 type importFlags struct {
 	parts               partitionFlags
 	im                  diverged.Import
@@ -30,7 +32,7 @@ type importFlags struct {
 }
 
 func divergedImportCommand() *cobra.Command {
-	d := importFlags{parts: partitionFlags{role: inUse}}
+	d := importFlags{parts: partitionFlags{defaultCluster: clusterWithClients}}
 	cmd := &cobra.Command{
 		Use: "import", Short: "Write exported records back as new records, each of them once", Args: cobra.NoArgs,
 		Long: `This reads a file of lockstep diverged export, and appends the chosen records to the configuration's destination. Their
@@ -49,12 +51,12 @@ or their output is there twice.
 In a compacted topic an old record replaces a newer one with its key. So without --compacted, the command skips such topics
 and the transactions that have written to them, and imports the rest.
 
-` + waitsForRetries + `
+` + retryWaitHelp + `
 
 Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return d.run(cmd) },
 	}
-	d.parts.flags(cmd)
+	d.parts.register(cmd)
 	f := cmd.Flags()
 	f.StringVarP(&d.input, "input", "i", "", "the file that lockstep diverged export has written")
 	f.StringArrayVar(&d.keys, "key", nil, "only records with this key; repeat it for several")
@@ -74,10 +76,11 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	return cmd
 }
 
-const waitsForRetries = `An idempotent producer may still be about to send a record again. So the command waits until each such producer has written to
+const retryWaitHelp = `An idempotent producer may still be about to send a record again. So the command waits until each such producer has written to
 this cluster, but no longer than two minutes after the failover or after that producer's last record.`
 
-// retryWait begins a command's wait for retries.
+// retryWait begins the period in which a command waits for idempotent producers that may still resend their records. On a terminal, the
+// command prints a message if it has to wait.
 func retryWait(cmd *cobra.Command) writeback.Wait {
 	return writeback.Wait{Began: time.Now(), Notify: func(until time.Time) {
 		if isTerminal(cmd.ErrOrStderr()) {
@@ -87,7 +90,7 @@ func retryWait(cmd *cobra.Command) writeback.Wait {
 	}}
 }
 
-func (d *importFlags) check() error {
+func (d *importFlags) validate() error {
 	for _, k := range d.encodedKeys {
 		key, err := base64.StdEncoding.DecodeString(k)
 		if err != nil {
@@ -98,7 +101,7 @@ func (d *importFlags) check() error {
 	switch {
 	case d.input == "":
 		return errors.New("name the exported file with --input")
-	case !d.parts.named():
+	case !d.parts.hasSelection():
 		return errors.New("name what to import: --topic, --regex or --all")
 	case d.first < 0, d.last != -1 && d.last < d.first:
 		return errors.New("--from-offset must lie between 0 and --to-offset")
@@ -108,43 +111,43 @@ func (d *importFlags) check() error {
 	return nil
 }
 
-// selected reports whether the flags select the mirror, topic and partition of an exported record.
-func (d *importFlags) selected(l *diverged.Line) bool {
+// matchesPartition reports whether the flags select the mirror, topic and partition of an exported record.
+func (d *importFlags) matchesPartition(l *diverged.Line) bool {
 	if mirror := d.parts.sel.Mirror; mirror != "" {
 		switch p := d.im.View.Partition(l.Topic, l.Partition); {
 		case p == nil && d.im.PairedMirror != mirror:
-			// The ledger lacks the partition, so nothing shows that it belongs to this mirror. The exception is an installation
-			// at two sites. It has only one mirror, whose name is in Paired, and all partitions count for that.
+			// The partition is not in the ledger, so nothing shows that it belongs to the selected mirror. An installation at two sites is
+			// the exception: it has only one mirror, d.im.Paired, and every partition belongs to that mirror.
 			return false
 		case p != nil && p.Err == nil && p.Record.Mirror != mirror:
-			// The ledger gives the partition to another mirror than --mirror names.
+			// According to the ledger, the partition belongs to a mirror other than the one given with --mirror.
 			return false
 		}
 	}
-	return d.parts.takesTopic(l.Topic) && d.parts.takesPartition(l.Partition)
+	return d.parts.selectsTopic(l.Topic) && d.parts.selectsPartition(l.Partition)
 }
 
-// chosen reports whether an exported record passes --key, --since, --until, --from-offset (first) and --to-offset (last).
-func (d *importFlags) chosen(l *diverged.Line) bool {
+// matchesRecord reports whether an exported record passes the filters --key, --since, --until, --from-offset and --to-offset.
+func (d *importFlags) matchesRecord(l *diverged.Line) bool {
 	at := time.UnixMilli(l.Timestamp)
 	switch {
 	case len(d.keys) > 0 && (l.Key == nil || !slices.Contains(d.keys, string(l.Key))):
-		// Keys were given, and the record has none or another one.
+		// The user gave keys, and the record has none of them.
 		return false
 	case at.Before(d.since):
 		return false
 	case !d.until.IsZero() && at.After(d.until):
-		// A latest time was given, and the record is younger.
+		// The record is newer than --until.
 		return false
 	case l.Offset < d.first:
 		return false
 	}
-	// A negative last offset means that none was given.
+	// A negative d.last means that --to-offset was not given.
 	return d.last < 0 || l.Offset <= d.last
 }
 
 func (d *importFlags) run(cmd *cobra.Command) error {
-	if err := d.check(); err != nil {
+	if err := d.validate(); err != nil {
 		return &usageError{err}
 	}
 	conf, dest, err := d.parts.load(cmd.Context())
@@ -158,8 +161,8 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	defer file.Close()
 	d.im.File = file
 	d.im.Destination = dest
-	d.im.Selected = d.selected
-	d.im.Chosen = d.chosen
+	d.im.Selected = d.matchesPartition
+	d.im.Chosen = d.matchesRecord
 	d.im.Wait = retryWait(cmd)
 	if conf.TwoWay() {
 		d.im.PairedMirror = conf.Mirrors[0].Name
@@ -176,7 +179,7 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	}
 	var n diverged.Imported
 	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
-		_, err = d.parts.choose(view.All()) // a mistyped topic is an error
+		_, err = d.parts.filter(view.All()) // This call only makes a mistyped --topic an error.
 		if err == nil {
 			d.im.View = view
 			n, err = d.im.Run(cmd.Context())
@@ -213,10 +216,10 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 	if im.DryRun {
 		verb = "Would import"
 	}
-	a := newAnswer(cmd, "%s %s.", verb, plural.Of(n.Records, "record"))
+	a := newOutput(cmd, "%s %s.", verb, plural.Of(n.Records, "record"))
 	skipped := func(count int64, why string) {
 		if count > 0 {
-			a.say("Skipped %s that %s.", plural.Of(count, "record"), why)
+			a.printf("Skipped %s that %s.", plural.Of(count, "record"), why)
 		}
 	}
 	skipped(n.NotChosen, "the flags don't choose")
@@ -227,22 +230,22 @@ func printImported(cmd *cobra.Command, n diverged.Imported, im *diverged.Import)
 	if im.SkipTransactions {
 		skipped(n.Transactional, "transactions have written")
 	} else if n.Transactional > 0 {
-		a.entry(markWarning, fmt.Sprintf("Transactions had written %d of them. "+
+		a.entry(iconWarning, fmt.Sprintf("Transactions had written %d of them. "+
 			"If applications have repeated those, their output is there twice after an import without --skip-transactions",
 			n.Transactional))
 	}
 	if n.Compacted > 0 {
-		a.entry(markWarning, fmt.Sprintf("Skipped %s of compacted topics (%s), where an old value could replace a newer one. "+
+		a.entry(iconWarning, fmt.Sprintf("Skipped %s of compacted topics (%s), where an old value could replace a newer one. "+
 			"If the old values should win, add --compacted; --topic and --key choose which",
-			plural.Of(n.Compacted, "record"), someOf(n.CompactedTopics)))
+			plural.Of(n.Compacted, "record"), listSome(n.CompactedTopics)))
 	}
 	if n.BesideCompacted > 0 {
-		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that have written to a compacted topic too. --compacted imports those whole",
+		a.entry(iconWarning, fmt.Sprintf("Skipped %s of transactions that have written to a compacted topic too. --compacted imports those whole",
 			plural.Of(n.BesideCompacted, "record")))
 	}
 	if n.Split > 0 {
-		a.entry(markWarning, fmt.Sprintf("Skipped %s of transactions that the flags choose only in part. Widen the choice to import those whole",
+		a.entry(iconWarning, fmt.Sprintf("Skipped %s of transactions that the flags choose only in part. Widen the choice to import those whole",
 			plural.Of(n.Split, "record")))
 	}
-	return a.print()
+	return a.flush()
 }

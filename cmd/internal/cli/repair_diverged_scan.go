@@ -19,15 +19,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// unjudged is a partition that may have more diverged records than a scan has found.
-type unjudged struct {
+// incompleteScan identifies a partition in which `lockstep diverged` may not have found all diverged records, and gives the cause. The
+// command reports such partitions to the operator.
+type incompleteScan struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Cause     string `json:"cause"`
 }
 
-// unjudgedError names such partitions by their causes. It returns nil if there are none.
-func unjudgedError(all []unjudged) error {
+// incompleteScanError returns an error that lists the incompletely scanned partitions, grouped by cause. It returns nil if there are no
+// such partitions.
+func incompleteScanError(all []incompleteScan) error {
 	var causes []string
 	names := map[string][]string{}
 	for _, u := range all {
@@ -40,14 +42,15 @@ func unjudgedError(all []unjudged) error {
 		return nil
 	}
 	var lines []string
-	for _, cause := range causes[:min(len(causes), mostEntries)] {
+	for _, cause := range causes[:min(len(causes), maxEntries)] {
 		lines = append(lines, fmt.Sprintf("%s can't be judged: %s", problem.ListCounted("partition", names[cause], 3), cause))
 	}
 	return problem.Errorf("%s\nRun this command again when %s names no problem with them", strings.Join(lines, "\n"), problem.Run("status"))
 }
 
-// each scans the selected partitions in order, and returns those that it could not judge.
-func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s *diverged.Partition) error) (open []unjudged, _ error) {
+// scanDiverged calls f for each selected partition in order, with a reader of the partition's diverged records. It returns the partitions
+// in which the scan may have missed diverged records.
+func (d *partitionFlags) scanDiverged(cmd *cobra.Command, f func(p *ledger.Partition, s *diverged.Partition) error) (incomplete []incompleteScan, _ error) {
 	ctx := cmd.Context()
 	conf, opts, err := d.load(ctx)
 	if err != nil {
@@ -67,25 +70,25 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 	})
 	defer r.Close()
 	err = withView(ctx, opts, func(v *ledger.View) error {
-		there := sittingOf(ctx).other
-		if d.awaitFailback(v, there) {
+		otherLedger := invocationOf(ctx).otherLedger
+		if d.needsFailback(v, otherLedger) {
 			advice := problem.Say("%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.",
-				markWarning, (&partitionFlags{sel: d.sel}).suggest("failback"))
+				iconWarning, (&partitionFlags{sel: d.sel}).suggest("failback"))
 			fmt.Fprintln(cmd.ErrOrStderr(), withFlags(cmd, advice))
 		}
-		originals, err := d.originals(ctx, cl, conf, v, there)
+		unregistered, err := d.unregisteredPartitions(ctx, cl, conf, v, otherLedger)
 		if err != nil {
 			return err
 		}
-		diverged.AwaitTruncations(ctx, v, append(d.uncut(v), originals...))
-		for _, k := range originals {
+		diverged.AwaitTruncations(ctx, v, append(d.pendingTruncations(v), unregistered...))
+		for _, k := range unregistered {
 			if v.Partition(k.Topic, k.Partition) == nil {
-				open = append(open, unjudged{k.Topic, k.Partition, diverged.ErrNotCompared.Error()})
+				incomplete = append(incomplete, incompleteScan{k.Topic, k.Partition, diverged.ErrNotCompared.Error()})
 			}
 		}
-		all, err := d.choose(v.All())
+		all, err := d.filter(v.All())
 		if err != nil {
-			return errors.Join(unjudgedError(open), err)
+			return errors.Join(incompleteScanError(incomplete), err)
 		}
 		for _, p := range all {
 			s, err := r.Scan(ctx, v, p)
@@ -98,29 +101,29 @@ func (d *partitionFlags) each(cmd *cobra.Command, f func(p *ledger.Partition, s 
 			}
 			why := s.Incomplete()
 			if why != nil {
-				open = append(open, unjudged{p.Topic, p.Partition, why.Error()})
+				incomplete = append(incomplete, incompleteScan{p.Topic, p.Partition, why.Error()})
 			}
 		}
 		return nil
 	})
-	return open, err
+	return incomplete, err
 }
 
-// selects reports whether the flags choose an entry of either cluster's ledger.
+// selects reports whether the flags select partition p, which may come from either cluster's ledger.
 func (d *partitionFlags) selects(p *ledger.Partition) bool {
 	if p.Record == nil {
 		// The ledger has no readable state of the partition, so its mirror is not known.
 		return false
 	}
-	if !d.takesTopic(p.Topic) || !d.takesPartition(p.Partition) {
+	if !d.selectsTopic(p.Topic) || !d.selectsPartition(p.Partition) {
 		return false
 	}
-	// Without --mirror, the partitions of all mirrors are chosen.
+	// Without --mirror, the partitions of all mirrors are selected.
 	return d.sel.Mirror == "" || d.sel.Mirror == p.Record.Mirror
 }
 
-// uncut returns the selected partitions that are about to be cut.
-func (d *partitionFlags) uncut(v *ledger.View) (keys []partkey.Key) {
+// pendingTruncations returns the selected partitions that Lockstep is about to truncate.
+func (d *partitionFlags) pendingTruncations(v *ledger.View) (keys []partkey.Key) {
 	for _, p := range v.All() {
 		if d.selects(p) && diverged.AwaitsTruncation(v, p) {
 			keys = append(keys, partkey.Of(p.Topic, p.Partition))
@@ -129,15 +132,16 @@ func (d *partitionFlags) uncut(v *ledger.View) (keys []partkey.Key) {
 	return keys
 }
 
-// originals returns the selected partitions that clients have left in a planned switch, and that the mirror back has yet to enter
-// into the ledger here. Only the other cluster's ledger knows them. there may be nil.
-func (d *partitionFlags) originals(
+// unregisteredPartitions returns the selected partitions that exist on this cluster, but are so far only in the other cluster's ledger.
+// Their clients have moved to the other cluster in a planned switch, and the mirror in the reverse direction has not yet added them to this
+// cluster's ledger. otherLedger may be nil.
+func (d *partitionFlags) unregisteredPartitions(
 	ctx context.Context,
 	cl *kgo.Client,
 	conf *config.Config,
-	here, there *ledger.View,
+	thisLedger, otherLedger *ledger.View,
 ) ([]partkey.Key, error) {
-	if there == nil {
+	if otherLedger == nil {
 		return nil, nil
 	}
 	filter, err := mirror.NewTopicFilter(conf.Mirrors[0].Topics.Include, conf.Mirrors[0].Topics.Exclude)
@@ -145,11 +149,11 @@ func (d *partitionFlags) originals(
 		return nil, err
 	}
 	var keys []partkey.Key
-	for _, p := range there.All() {
+	for _, p := range otherLedger.All() {
 		switch {
-		case !d.selects(p), !filter.Match(p.Topic), here.Partition(p.Topic, p.Partition) != nil:
-		case !there.Role(p).HasClients(): // the clients are still here
-		case here.ClientLocation(p.Record.Mirror).Unfenced: // it waits for an operator's failback
+		case !d.selects(p), !filter.Match(p.Topic), thisLedger.Partition(p.Topic, p.Partition) != nil:
+		case !otherLedger.Role(p).HasClients(): // the clients still use this cluster
+		case thisLedger.ClientLocation(p.Record.Mirror).Unfenced: // the partition waits until an operator runs a failback
 		default:
 			keys = append(keys, partkey.Of(p.Topic, p.Partition))
 		}
@@ -167,24 +171,24 @@ func (d *partitionFlags) originals(
 	}), nil
 }
 
-// awaitFailback reports whether clients have left a selected partition in a failover, and no failback has followed. Its
-// diverged records are then not cut yet, so a scan would miss them. here is this cluster's ledger. there is the other
-// cluster's, and may be nil.
-func (d *partitionFlags) awaitFailback(here, there *ledger.View) bool {
-	kept := func(p *ledger.Partition) bool { return d.selects(p) && here.Role(p).AwaitsFailback() }
-	// original takes an entry of the other ledger. It matches if a switch has failed that copy over (its Mark is not 0), and
-	// this ledger has no entry. Unfenced says that the clients left without a planned switch's wait for the last records.
-	original := func(p *ledger.Partition) bool {
-		if !d.selects(p) || p.Mark() == 0 || here.Partition(p.Topic, p.Partition) != nil {
+// needsFailback reports whether the clients of a selected partition have failed over to the other cluster, and no failback has followed.
+// The partition's diverged records are then not truncated yet, so a scan would miss them. otherLedger may be nil.
+func (d *partitionFlags) needsFailback(thisLedger, otherLedger *ledger.View) bool {
+	kept := func(p *ledger.Partition) bool { return d.selects(p) && thisLedger.Role(p).AwaitsFailback() }
+	// unregistered reports whether partition p of the other cluster's ledger was failed over by a switch (p.Mark() is not 0), and is
+	// missing from this cluster's ledger. The switch must also have moved the clients without first copying the last records, which is what
+	// Unfenced means.
+	unregistered := func(p *ledger.Partition) bool {
+		if !d.selects(p) || p.Mark() == 0 || thisLedger.Partition(p.Topic, p.Partition) != nil {
 			return false
 		}
-		clients := here.ClientLocation(p.Record.Mirror)
+		clients := thisLedger.ClientLocation(p.Record.Mirror)
 		return clients.Unfenced && !clients.OnThisCluster
 	}
-	if slices.ContainsFunc(here.All(), kept) {
-		// The partition may hold records that the other cluster lacks, so it stays STOPPED until an operator asks for a failback.
+	if slices.ContainsFunc(thisLedger.All(), kept) {
+		// The partition may have records that the other cluster lacks, so it stays STOPPED until an operator runs a failback.
 		return true
 	}
-	// A partition that has never been a copy on this cluster is found only in the other cluster's ledger.
-	return there != nil && slices.ContainsFunc(there.All(), original)
+	// If Lockstep has never mirrored into a partition on this cluster, only the other cluster's ledger has an entry for the partition.
+	return otherLedger != nil && slices.ContainsFunc(otherLedger.All(), unregistered)
 }

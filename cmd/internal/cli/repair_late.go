@@ -33,27 +33,28 @@ clusters directly, with the configuration's credentials, so the source must answ
 can't be read or written, the command finishes the others, names it, and fails.`
 
 func lateCommand() *cobra.Command {
-	return withDefault(lateListCommand, "late", "List, export or append what only the source has", lateExportCommand(), lateAppendCommand())
+	return groupWithDefault(lateListCommand, "late", "List, export or append what only the source has", lateExportCommand(), lateAppendCommand())
 }
 
-// lateRun holds the selection and a live view of the destination's ledger.
+// lateRun is the state of one run of `lockstep late`, which lists, exports or appends the records that only the former source has after a
+// failover. It holds the selected partitions, a copy of the destination's ledger, and the results and errors so far.
 type lateRun struct {
 	*partitionFlags
-	conf *config.Config
-	dest []kgo.Opt
-	view *ledger.View
-	self string // the destination's cluster id
+	conf      *config.Config
+	dest      []kgo.Opt
+	view      *ledger.View
+	clusterID string // the destination's cluster id
 
-	rows     []lateRow
-	troubles []error // of partitions and of whole mirrors
-	brief    bool    // the troubles must fit a screen
+	rows  []lateRow
+	errs  []error // errors of single partitions and of whole mirrors
+	brief bool    // the list of errors must fit on a screen
 }
 
-// withLate calls f for the source of each selected mirror. A trouble of one doesn't keep f from the others.
-func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Source) ([]late.Range, error)) (rows []lateRow, err error) {
+// runLate calls f for the source of each selected mirror. If one mirror fails, f is still called for the remaining mirrors.
+func (d *partitionFlags) runLate(cmd *cobra.Command, f func(*lateRun, *late.Source) ([]late.Range, error)) (rows []lateRow, err error) {
 	ctx := cmd.Context()
 	l := lateRun{partitionFlags: d, rows: []lateRow{}, brief: isTerminal(cmd.ErrOrStderr()) && !isWide(cmd)}
-	d.role = inUse
+	d.defaultCluster = clusterWithClients
 	l.conf, l.dest, err = d.load(cmd.Context())
 	if err != nil {
 		return nil, err
@@ -68,7 +69,7 @@ func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Sou
 		return nil, fmt.Errorf("the destination does not answer: %w", err)
 	}
 	err = withView(ctx, l.dest, func(view *ledger.View) error {
-		l.self = meta.Cluster
+		l.clusterID = meta.Cluster
 		l.view = view
 		for _, name := range l.mirrors() {
 			var bad []late.Range
@@ -77,32 +78,32 @@ func (d *partitionFlags) withLate(cmd *cobra.Command, f func(*lateRun, *late.Sou
 				bad, err = f(&l, src)
 			}
 			for _, g := range bad {
-				l.troubles = append(l.troubles, fmt.Errorf("%s: %w", partkey.Of(g.Topic, g.Partition), g.Err))
+				l.errs = append(l.errs, fmt.Errorf("%s: %w", partkey.Of(g.Topic, g.Partition), g.Err))
 			}
 			if err != nil {
-				l.troubles = append(l.troubles, fmt.Errorf("mirror %s: %w", name, err))
+				l.errs = append(l.errs, fmt.Errorf("mirror %s: %w", name, err))
 			}
 		}
-		return l.failure()
+		return l.joinedError()
 	})
 	return l.rows, err
 }
 
-// mirrors returns the failed-over mirrors whose sources may have something that is selected.
+// mirrors returns the names of the failed-over mirrors whose sources may have late records in the selected topics.
 func (l *lateRun) mirrors() []string {
 	var all, chosen []string
 	for _, p := range l.view.All() {
 		switch r := p.Record; {
-		case p.Err != nil && l.takesTopic(p.Topic) && l.takesPartition(p.Partition):
-			l.troubles = append(l.troubles, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
+		case p.Err != nil && l.selectsTopic(p.Topic) && l.selectsPartition(p.Partition):
+			l.errs = append(l.errs, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
 		case !latenote.Stopped(r):
-			// Late records begin at the offset up to which the partition was mirrored when it failed over. This one has not
-			// failed over, or the ledger lacks that offset.
+			// A partition's late records begin at the offset where mirroring ended in the failover. This partition has not failed over, or
+			// the ledger doesn't have that offset.
 		case ledger.IsDrillTopic(p.Topic):
 			// A drill fails over only its stand-in topic. The mirror's real topics are still mirrored, and have no late records.
 		case l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
-			// --mirror names another mirror.
-		case l.takesTopic(p.Topic):
+			// --mirror selects a different mirror.
+		case l.selectsTopic(p.Topic):
 			chosen = append(chosen, r.Mirror)
 			fallthrough
 		default:
@@ -110,7 +111,8 @@ func (l *lateRun) mirrors() []string {
 		}
 	}
 	if len(chosen) == 0 || slices.ContainsFunc(l.sel.Topics, func(t string) bool { return !l.view.HasTopic(t) }) {
-		chosen = all // only the sources know who has it
+		// The ledger doesn't show which mirror a selected topic belongs to, so the sources of all mirrors must be searched.
+		chosen = all
 	}
 	slices.Sort(chosen)
 	return slices.Compact(chosen)
@@ -127,7 +129,7 @@ func (l *lateRun) source(ctx context.Context, name string) (*late.Source, error)
 	}
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	return &late.Source{
-		Mirror: name, Client: opts, Destination: l.dest, Self: l.self, View: l.view, Topic: l.takesTopic, Partition: l.takesPartition,
+		Mirror: name, Client: opts, Destination: l.dest, Self: l.clusterID, View: l.view, Topic: l.selectsTopic, Partition: l.selectsPartition,
 		Mirrors: func(topic string, internal bool) bool {
 			ok, _ := filter.Select(topic, internal)
 			return ok
@@ -135,31 +137,31 @@ func (l *lateRun) source(ctx context.Context, name string) (*late.Source, error)
 	}, err
 }
 
-// failure names all that was selected and not finished.
-func (l *lateRun) failure() error {
+// joinedError returns one error for all selected topics and partitions that the command could not finish, or nil if it finished everything.
+func (l *lateRun) joinedError() error {
 	most := 20
 	if l.brief {
-		most = mostEntries
+		most = maxEntries
 	}
-	if len(l.troubles) == 0 {
+	if len(l.errs) == 0 {
 		for _, t := range l.sel.Topics {
 			if !l.view.HasTopic(t) && !slices.ContainsFunc(l.rows, func(r lateRow) bool { return r.Topic == t }) {
-				l.troubles = append(l.troubles,
+				l.errs = append(l.errs,
 					problem.Errorf("the ledger has no topic %s: %s shows those that are mirrored", t, problem.Run("describe")))
 			}
 		}
 	}
-	switch n := len(l.troubles); {
+	switch n := len(l.errs); {
 	case n == 0 && len(l.rows) == 0:
 		return problem.Errorf("no selected partition is failed over, so none has late records: %s shows their states",
 			problem.Run("describe"))
 	case n > most:
-		return errors.Join(append(l.troubles[:most], fmt.Errorf("and %d more; --topic shows those of one topic", n-most))...)
+		return errors.Join(append(l.errs[:most], fmt.Errorf("and %d more; --topic shows those of one topic", n-most))...)
 	}
-	return errors.Join(l.troubles...)
+	return errors.Join(l.errs...)
 }
 
-// read calls f for each late record, and keeps a row for each partition.
+// read calls f for each late record of src, and appends one row for each partition to l.rows.
 func (l *lateRun) read(ctx context.Context, src *late.Source, f func(writeback.Record) error) ([]late.Range, error) {
 	counted := map[partkey.Key]*lateRow{}
 	return src.Read(ctx, func(r writeback.Record) error {
@@ -179,22 +181,25 @@ func (l *lateRun) read(ctx context.Context, src *late.Source, f func(writeback.R
 	})
 }
 
-// lateRow is a partition in the output of list and append.
+// lateRow is one row in the output of `lockstep late list` and `lockstep late append`. It counts one partition's late records, which only
+// the former source has.
 type lateRow struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Records   int64  `json:"records"`
 	*lateRange
-	Appended   int64 `json:"appended_before"`
-	SentAgain  int64 `json:"sent_again"` // by their producers; Records doesn't count them
-	Undecided  int64 `json:"undecided"`
-	Gone       int64 `json:"gone"`
-	FailedBack bool  `json:"failed_back"`
-	Deleted    bool  `json:"deleted,omitempty"` // on the source
-	Gained     bool  `json:"gained,omitempty"`  // it was never mirrored
+	Appended int64 `json:"appended_before"`
+	// SentAgain counts the records that their producers have resent to the destination. Records doesn't include them.
+	SentAgain     int64 `json:"sent_again"`
+	Undecided     int64 `json:"undecided"`
+	Gone          int64 `json:"gone"`
+	FailedBack    bool  `json:"failed_back"`
+	Deleted       bool  `json:"deleted,omitempty"` // the topic was deleted on the source
+	NeverMirrored bool  `json:"gained,omitempty"`  // only the source has the partition
 }
 
-// lateRange is where the records lie on the source.
+// lateRange is the range of source offsets and timestamps of one partition's late records. It is part of the partition's row in the output
+// of `lockstep late`.
 type lateRange struct {
 	First   int64 `json:"first"`
 	Last    int64 `json:"last"`
@@ -205,7 +210,7 @@ type lateRange struct {
 func lateRowOf(g late.Range) lateRow {
 	return lateRow{
 		Topic: g.Topic, Partition: g.Partition, Appended: g.Appended, SentAgain: g.SentAgain, Undecided: g.Undecided, Gone: g.Gone,
-		FailedBack: g.FailedBack, Deleted: g.Deleted, Gained: g.NeverMirrored,
+		FailedBack: g.FailedBack, Deleted: g.Deleted, NeverMirrored: g.NeverMirrored,
 	}
 }
 
@@ -220,7 +225,8 @@ func (r *lateRow) count(rec *kgo.Record) {
 	r.MaxTime = max(r.MaxTime, ts)
 }
 
-// warning describes the late records that the row can't count.
+// warning returns a warning about late records that are missing from the row's count, for example because the source has deleted them. It
+// returns "" if there is nothing to warn about.
 func (r lateRow) warning() string {
 	var out []string
 	if r.FailedBack {
@@ -238,27 +244,27 @@ func (r lateRow) warning() string {
 	return strings.Join(out, "; ")
 }
 
-func lateRecords(rows []lateRow) (n int64) {
+func countLateRecords(rows []lateRow) (n int64) {
 	for _, r := range rows {
 		n += r.Records
 	}
 	return n
 }
 
-func addLateRemarks(a *answer, rows []lateRow) {
-	var warnings alike
+func addLateRemarks(a *textOutput, rows []lateRow) {
+	var warnings remarkList
 	var before, again int64
 	for _, r := range rows {
 		before += r.Appended
 		again += r.SentAgain
 		warnings.add(partkey.Of(r.Topic, r.Partition).String(), r.warning())
 	}
-	a.listAlike(markWarning, warnings)
+	a.listRemarks(iconWarning, warnings)
 	if again > 0 {
-		a.say("Skipped %s that producers have sent again to this cluster.", plural.Of(again, "record"))
+		a.printf("Skipped %s that producers have sent again to this cluster.", plural.Of(again, "record"))
 	}
 	if before > 0 {
-		a.say("Earlier runs have appended %s.", plural.Of(before, "record"))
+		a.printf("Earlier runs have appended %s.", plural.Of(before, "record"))
 	}
 }
 
@@ -268,7 +274,7 @@ func lateListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "Count the late records of each partition", Long: lateLong + "\n\n" + exitCodes, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
+			rows, err := d.runLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 				return l.read(cmd.Context(), src, func(writeback.Record) error { return nil })
 			})
 			switch {
@@ -280,23 +286,23 @@ func lateListCommand() *cobra.Command {
 			return errors.Join(err, printLate(cmd, &d, rows))
 		},
 	}
-	d.flags(cmd)
+	d.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd
 }
 
 func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
-	records := lateRecords(rows)
+	records := countLateRecords(rows)
 	if records == 0 {
-		a := newAnswer(cmd, "The source has no late records to read for %s.", plural.Of(len(rows), "partition"))
+		a := newOutput(cmd, "The source has no late records to read for %s.", plural.Of(len(rows), "partition"))
 		addLateRemarks(a, rows)
 		if slices.ContainsFunc(rows, func(r lateRow) bool { return r.SentAgain > 0 }) {
-			a.say("%s counts them as late until you run %s.", problem.Run("status"), d.suggest("late append"))
+			a.printf("%s counts them as late until you run %s.", problem.Run("status"), d.suggest("late append"))
 		}
-		return a.print()
+		return a.flush()
 	}
-	a := newAnswer(cmd, "The source has %s that this cluster lacks.", plural.Of(records, "record"))
+	a := newOutput(cmd, "The source has %s that this cluster lacks.", plural.Of(records, "record"))
 	header := table.Row{"topic", "partition", "records", "first offset", "last offset", "earliest", "latest"}
 	var trs []table.Row
 	for _, r := range rows {
@@ -311,9 +317,9 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 	}
 	a.table(header, trs)
 	addLateRemarks(a, rows)
-	a.say("To save them, run %s.", d.suggest("late export").With("--output", "late.jsonl"))
-	a.say("To append them here, run %s.", d.suggest("late append"))
-	return a.print()
+	a.printf("To save them, run %s.", d.suggest("late export").With("--output", "late.jsonl"))
+	a.printf("To append them here, run %s.", d.suggest("late append"))
+	return a.flush()
 }
 
 func lateExportCommand() *cobra.Command {
@@ -323,13 +329,13 @@ func lateExportCommand() *cobra.Command {
 		Long: lateLong +
 			"\n\nThe lines are those of lockstep diverged export, with the source's offsets and the origin \"late\".\n\n" + exitCodes,
 	}
-	return d.exporting(cmd, func(ctx context.Context, to *json.Encoder) error {
-		rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
+	return d.setUpExport(cmd, func(ctx context.Context, to *json.Encoder) error {
+		rows, err := d.runLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 			return l.read(ctx, src, func(r writeback.Record) error { return to.Encode(lateLine(r)) })
 		})
 		for _, r := range rows {
 			if w := r.warning(); w != "" {
-				fmt.Fprintf(cmd.ErrOrStderr(), "%s %s: %s.\n", markWarning, partkey.Of(r.Topic, r.Partition), w)
+				fmt.Fprintf(cmd.ErrOrStderr(), "%s %s: %s.\n", iconWarning, partkey.Of(r.Topic, r.Partition), w)
 			}
 		}
 		return err
@@ -352,12 +358,12 @@ here since the failover. They are written in transactions together with a ledger
 may be interrupted and repeated. What a transaction of the source has written to the selected partitions is appended all or
 none. Consumers with read_uncommitted also see a transaction that was aborted.
 
-` + waitsForRetries + "\n\n" + exitCodes,
+` + retryWaitHelp + "\n\n" + exitCodes,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if !d.named() {
+			if !d.hasSelection() {
 				return &usageError{errors.New("name what to append: --topic, --regex or --all")}
 			}
-			rows, err := d.withLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
+			rows, err := d.runLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 				return src.Append(cmd.Context(), late.AppendOptions{
 					AllowCompacted: compacted,
 					Named:          d.sel.Topics, Wait: retryWait(cmd), Done: func(g late.Range, n int64) {
@@ -375,12 +381,12 @@ none. Consumers with read_uncommitted also see a transaction that was aborted.
 			if asJSON {
 				return errors.Join(err, printJSON(cmd.OutOrStdout(), map[string]any{"partitions": rows}))
 			}
-			a := newAnswer(cmd, "Appended %s.", plural.Of(lateRecords(rows), "record"))
+			a := newOutput(cmd, "Appended %s.", plural.Of(countLateRecords(rows), "record"))
 			addLateRemarks(a, rows)
-			return errors.Join(err, a.print())
+			return errors.Join(err, a.flush())
 		},
 	}
-	d.flags(cmd)
+	d.register(cmd)
 	cmd.Flags().BoolVar(&compacted, "compacted", false,
 		"append to compacted topics too, where a late record replaces a newer one with its key")
 	jsonFlag(cmd, &asJSON)

@@ -14,7 +14,7 @@ import (
 )
 
 func setCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var req control.SettingsRequest
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -26,8 +26,8 @@ you set it to config. If a partition is FAILED because the support was off, run 
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
-		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
-			req.By = whoAmI()
+		RunE: to.withClient(func(cmd *cobra.Command, c *admin.Client, _ []string) error {
+			req.By = userAtHost()
 			var got control.Settings
 			if err := c.Post(cmd.Context(), "/v1/settings", req, &got); err != nil {
 				return err
@@ -46,20 +46,20 @@ you set it to config. If a partition is FAILED because the support was off, run 
 				said = append(said, fmt.Sprintf("Mirror %s now runs with max_bytes_per_second: %s.", got.Mirror, config.Bytes(limit)))
 			}
 			if req.UncleanLeaderElection == "" {
-				return newAnswer(cmd, "%s", said[0]).print()
+				return newOutput(cmd, "%s", said[0]).flush()
 			}
 			said = append(said, fmt.Sprintf("The support for unclean leader elections is %s for mirror %s.",
 				word[got.UncleanLeaderElection], got.Mirror))
-			a := newAnswer(cmd, "%s", strings.Join(said, " "))
-			var topics alike
+			a := newOutput(cmd, "%s", strings.Join(said, " "))
+			var topics remarkList
 			for _, t := range slices.Sorted(maps.Keys(got.Topics)) {
 				topics.add("topic "+t, "set to "+word[got.Topics[t]]+" apart from the mirror")
 			}
-			a.listAlike(markWarning, topics)
-			return a.print()
+			a.listRemarks(iconWarning, topics)
+			return a.flush()
 		}),
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	f := cmd.Flags()
 	f.StringVarP(&req.Mirror, "mirror", "m", "", "the mirror")
 	f.StringArrayVarP(&req.Topics, "topic", "t", nil, "only this topic; repeat it for several")

@@ -19,34 +19,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// verb holds the flags and logic that all commands share which change partitions' states, such as failover and pause.
-type verb struct {
-	to      target
-	sel     selection
+// stateCommand is the shared implementation of the commands that change the state of partitions, such as failover, failback and pause. It
+// holds their flags, sends the request to the admin API, waits for the result and prints it.
+type stateCommand struct {
+	to      adminFlags
+	sel     selectionFlags
 	req     control.Request
 	wait    bool
 	noWait  bool
 	timeout time.Duration
 	json    bool
-	// done words the result of a verb that is done. %s stands for its partitions.
-	done string
-	// details adds to the answer's first sentence. If it is nil, --wide adds one row per partition.
-	details func(a *answer, r *control.Result)
-	// progress prints an intermediate result. If it is nil, the verb waits silently.
+	// successText is the sentence that is printed when the command has succeeded. Each %s is replaced with the number of partitions and
+	// topics.
+	successText string
+	// details adds the command's own details to the output, after the result. If details is nil, --wide adds a table with one row for each
+	// partition.
+	details func(a *textOutput, r *control.Result)
+	// progress prints an intermediate result. If progress is nil, the command waits silently.
 	progress func(cmd *cobra.Command, r *control.Result)
 }
 
-// progressEvery is how often a verb that shows progress asks for it.
-const progressEvery = time.Second
+// progressInterval is how often a command that shows its progress polls the admin API.
+const progressInterval = time.Second
 
-func (v *verb) command(name control.Verb, short, long string) *cobra.Command {
+func (v *stateCommand) command(name control.Verb, short, long string) *cobra.Command {
 	v.req.Verb = name
 	cmd := &cobra.Command{
 		Use: name.Name(), Short: short, Long: long + "\n\n" + exitCodes, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return v.run(cmd) },
 	}
-	v.to.flags(cmd)
-	v.sel.flags(cmd, true)
+	v.to.register(cmd)
+	v.sel.register(cmd, true)
 	f := cmd.Flags()
 	f.BoolVar(&v.wait, "wait", true, "wait until it is done")
 	f.BoolVar(&v.noWait, "no-wait", false, "return at once; Lockstep goes on with it")
@@ -58,7 +61,7 @@ func (v *verb) command(name control.Verb, short, long string) *cobra.Command {
 	return cmd
 }
 
-func (v *verb) run(cmd *cobra.Command) error {
+func (v *stateCommand) run(cmd *cobra.Command) error {
 	c, err := v.to.client(cmd)
 	if err != nil {
 		return err
@@ -67,9 +70,9 @@ func (v *verb) run(cmd *cobra.Command) error {
 		return &usageError{errors.New("--timeout may not be negative")}
 	}
 	v.req.Selection = v.sel.Selection
-	v.req.By = whoAmI()
+	v.req.By = userAtHost()
 	waiting := v.wait && !v.noWait
-	res, err := v.until(cmd, c, waiting)
+	res, err := v.sendAndWait(cmd, c, waiting)
 	if err != nil {
 		if v.req.Poll && cmd.Context().Err() != nil {
 			return problem.Errorf("interrupted, but Lockstep goes on with it: %s waits for it again", v.req.Command(v.req.Verb.Name()))
@@ -92,51 +95,54 @@ func (v *verb) run(cmd *cobra.Command) error {
 	default:
 		return nil
 	}
-	if !v.json && !isTerminal(cmd.OutOrStdout()) { // a script may keep the answer from its user
+	if !v.json && !isTerminal(cmd.OutOrStdout()) {
+		// Report the failure on standard error too, because a script may not show standard output to its user.
 		fmt.Fprintln(cmd.ErrOrStderr(), "lockstep:", withFlags(cmd, v.headline(res, waiting)))
 	}
-	return &saidError{code: code}
+	return &reportedError{code: code}
 }
 
-// until polls until each partition is done or has failed, or the verb has timed out.
-func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*control.Result, error) {
+// sendAndWait sends the request to the admin API. If waiting is true, it then polls until every partition is done or has failed, or until
+// the timeout expires.
+func (v *stateCommand) sendAndWait(cmd *cobra.Command, c *admin.Client, waiting bool) (*control.Result, error) {
 	ctx := cmd.Context()
 	end := time.Now().Add(v.timeout)
 	step := control.MaxWait - 5*time.Second
 	shows := v.progress != nil && !v.json
-	told := ""
+	lastCause := ""
 	if shows {
-		step = progressEvery
+		step = progressInterval
 	}
 	for {
-		left := time.Until(end)
+		remaining := time.Until(end)
 		v.req.WaitMillis = 0
 		if waiting {
-			v.req.WaitMillis = int(max(0, min(left, step)) / time.Millisecond)
+			v.req.WaitMillis = int(max(0, min(remaining, step)) / time.Millisecond)
 		}
 		var res control.Result
 		if err := c.Post(ctx, "/v1/commands", v.req, &res); err != nil {
 			var ce *control.Error
 			unavailable := errors.As(err, &ce) && ce.Kind == control.Unavailable
-			passing := false // the error may end by itself, so the request is worth repeating
+			retriable := false // the error may be temporary, so the request is worth repeating
 			switch {
 			case v.req.Poll:
-				// Poll says that an earlier request has stored the command in the ledger. Lockstep carries it out even if this
-				// instance is away for a while, so an error would wrongly tell the operator that it has failed.
-				passing = errors.Is(err, admin.ErrUnreachable) || unavailable
+				// Poll means that an earlier request has stored the command in the ledger. Lockstep carries the command out even if the
+				// instance is unreachable for a while. So returning the error would wrongly tell the operator that the command has failed.
+				retriable = errors.Is(err, admin.ErrUnreachable) || unavailable
 			case v.req.Verb == control.Failover:
-				// A failover is urgent, so even its first request is repeated while the destination is only just coming back.
-				passing = unavailable
+				// A failover is urgent. So even its first request is retried if the destination is unavailable, because the destination may
+				// be just coming back.
+				retriable = unavailable
 			}
-			if !passing || !waiting || left <= 0 {
+			if !retriable || !waiting || remaining <= 0 {
 				return nil, err
 			}
 			why := err.Error()
 			if unavailable {
 				why = ce.Cause
 			}
-			if shows && why != told {
-				told = why
+			if shows && why != lastCause {
+				lastCause = why
 				fmt.Fprintln(cmd.ErrOrStderr(), "Trying again:", withFlags(cmd, problem.Text{
 					Words:    why,
 					Commands: problem.CommandsOf(err),
@@ -148,39 +154,41 @@ func (v *verb) until(cmd *cobra.Command, c *admin.Client, waiting bool) (*contro
 			continue
 		}
 
-		if res.IsFinal() || !waiting || left <= 0 {
+		if res.IsFinal() || !waiting || remaining <= 0 {
 			return &res, nil
 		}
 		if shows {
 			v.progress(cmd, &res)
-			step = progressEvery * time.Duration(1+len(res.Partitions)/2000) // each answer describes them all
+			// Poll less often if there are many partitions, because each response describes all of them.
+			step = progressInterval * time.Duration(1+len(res.Partitions)/2000)
 		}
-		// The commands are stored. Further requests only wait, so that they can't replace a command that somebody gives meanwhile.
+		// The command is now stored in the ledger. Further requests only wait for the result, so that they can't overwrite a command that
+		// somebody else gives in the meantime.
 		v.req.Poll = true
 	}
 }
 
-// headline is a verb's result in a sentence.
-func (v *verb) headline(r *control.Result, waiting bool) problem.Text {
-	var all, left []string
+// headline returns the first sentence of the output, which states the command's result.
+func (v *stateCommand) headline(r *control.Result, waiting bool) problem.Text {
+	var all, unfinished []string
 	for _, o := range r.Partitions {
 		all = append(all, o.Topic)
 		if o.Outcome != control.OutcomeDone {
-			left = append(left, o.Topic)
+			unfinished = append(unfinished, o.Topic)
 		}
 	}
 	what := "The " + v.req.Verb.Name()
 	if v.req.Verb != control.Failover && v.req.Verb != control.Failback {
 		what += " command"
 	}
-	part := fmt.Sprintf("done for %d of %s", len(all)-len(left), plural.Of(len(all), "partition"))
+	part := fmt.Sprintf("done for %d of %s", len(all)-len(unfinished), plural.Of(len(all), "partition"))
 	switch {
-	case r.Failed && r.IsFinal() && len(left) == len(all):
+	case r.Failed && r.IsFinal() && len(unfinished) == len(all):
 		return problem.Say("%s has failed for all selected partitions.", what)
 	case r.Failed:
-		return problem.Say("%s is %s, but not for topic %s.", what, part, someOf(slices.Compact(left)))
+		return problem.Say("%s is %s, but not for topic %s.", what, part, listSome(slices.Compact(unfinished)))
 	case r.Done:
-		return problem.Text{Words: strings.ReplaceAll(v.done, "%s", partitionsOf(all))}
+		return problem.Text{Words: strings.ReplaceAll(v.successText, "%s", formatPartitionCount(all))}
 	case waiting:
 		return problem.Say("%s is not finished after %s: it is %s. Lockstep goes on with it, and %s says whether it still moves. "+
 			"Run it again to see its result.",
@@ -189,45 +197,46 @@ func (v *verb) headline(r *control.Result, waiting bool) problem.Text {
 	return problem.Say("%s has begun, and is %s. Lockstep goes on with it.", what, part)
 }
 
-// partitionsOf counts partitions, given the topic of each in order.
-func partitionsOf(topics []string) string {
+// formatPartitionCount returns a text such as "6 partitions of 2 topics". topics has one element for each partition, and equal topics must
+// be adjacent.
+func formatPartitionCount(topics []string) string {
 	return plural.Of(len(topics), "partition") + " of " + plural.Of(len(slices.Compact(slices.Clone(topics))), "topic")
 }
 
-func (v *verb) print(cmd *cobra.Command, r *control.Result, waiting bool) error {
-	a := newAnswer(cmd, "%s", v.headline(r, waiting))
+func (v *stateCommand) print(cmd *cobra.Command, r *control.Result, waiting bool) error {
+	a := newOutput(cmd, "%s", v.headline(r, waiting))
 	if v.req.Verb == control.Failover && r.IsFinal() {
-		a.say("%s", sumUp(r).verdict())
+		a.printf("%s", summariseFailover(r).describeLoss())
 	} else if v.req.Verb == control.Failover && waiting && !v.req.Now {
-		a.say("To fail over without catching up, run %s.", v.req.Command("failover").With("--now"))
+		a.printf("To fail over without catching up, run %s.", v.req.Command("failover").With("--now"))
 	}
-	var failed, late alike
+	var failed, pending remarkList
 	var rows []table.Row
 	for _, o := range r.Partitions {
 		rows = append(rows, table.Row{o.Mirror, o.Topic, o.Partition.Partition, o.State, o.Outcome})
 		if o.Outcome == control.OutcomeDone {
 			continue
 		}
-		why := aboutFailure(o.Text, o.Mirror, o.Topic)
+		why := failureText(o.Text, o.Mirror, o.Topic)
 		if why.Words == "" {
-			why = notes(o.Partition)
+			why = partitionRemarks(o.Partition)
 		}
-		text := cmp.Or(a.commands.Keep(why), "under way") + " (" + string(o.State) + ")"
+		text := cmp.Or(a.commands.AddFrom(why), "under way") + " (" + string(o.State) + ")"
 		switch {
 		case o.Outcome == control.OutcomeFailed:
-			failed.add(nameOf(o.Partition), text)
+			failed.add(partitionName(o.Partition), text)
 		case waiting:
-			late.add(nameOf(o.Partition), text)
+			pending.add(partitionName(o.Partition), text)
 		}
 	}
-	a.listAlike(markBad, failed)
-	a.listAlike(markWarning, late)
+	a.listRemarks(iconBad, failed)
+	a.listRemarks(iconWarning, pending)
 	if v.details != nil {
 		v.details(a, r)
 	} else if a.wide {
 		a.table(table.Row{"mirror", "topic", "partition", "state", v.req.Verb.Name()}, rows)
 	}
-	return a.print()
+	return a.flush()
 }
 
-func nameOf(p control.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }
+func partitionName(p control.Partition) string { return partkey.Of(p.Topic, p.Partition).String() }

@@ -38,7 +38,7 @@ func answers(t *testing.T, list ...any) (url string, got *[]control.Request) {
 
 func runCLI(t testing.TB, args ...string) (out string, code int) {
 	t.Helper()
-	cmd := root()
+	cmd := rootCommand()
 	var b bytes.Buffer
 	cmd.SetOut(&b)
 	cmd.SetErr(&b)
@@ -143,9 +143,9 @@ func TestSmallThings(t *testing.T) {
 // The last line of status doesn't say that all is well where topics are not
 // mirrored, or nothing is.
 func TestStatusLastLine(t *testing.T) {
-	require.Equal(t, "None of the 3 partitions needs attention.", allWell(0, 3).Words)
-	require.Contains(t, allWell(2, 3).Words, "not mirrored")
-	require.Contains(t, allWell(0, 0).Words, "No partition is mirrored")
+	require.Equal(t, "None of the 3 partitions needs attention.", partitionsFooter(0, 3).Words)
+	require.Contains(t, partitionsFooter(2, 3).Words, "not mirrored")
+	require.Contains(t, partitionsFooter(0, 0).Words, "No partition is mirrored")
 }
 
 // What a start cut, and where to find it: also when the ledger doesn't

@@ -18,7 +18,7 @@ import (
 )
 
 func statusCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var asJSON, check, watch, full bool
 	var every time.Duration
 	cmd := &cobra.Command{
@@ -50,7 +50,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			}
 			wide := isWide(cmd) || full
 			if !asJSON {
-				err = firstScreen(cmd, o, wide).print()
+				err = verdictOutput(cmd, o, wide).flush()
 			} else if check {
 				err = printJSON(cmd.OutOrStdout(), map[string]any{"verdict": o.Verdict})
 			}
@@ -61,7 +61,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			case check:
 				return verdictError(o.Verdict.State)
 			case o.Clusters != nil && slices.ContainsFunc(o.Verdict.Troubles, ofLedger):
-				if asJSON { // the tables are the lost cluster's
+				if asJSON { // Omit the tables, because their data would have to come from the cluster that is lost.
 					return printJSON(cmd.OutOrStdout(), fullStatus{Verdict: o.Verdict, Clusters: o.Clusters, Waves: o.Waves})
 				}
 				return nil
@@ -75,7 +75,7 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			return printFullStatus(cmd, c, o, asJSON)
 		},
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	f := cmd.Flags()
@@ -87,13 +87,14 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 	return cmd
 }
 
-// fullStatus is the output of status --json.
+// fullStatus is the output of `lockstep status --json`: the verdict, with details on the instances, the mirrors and the partitions that
+// need attention.
 type fullStatus struct {
 	Verdict    *verdict.Result           `json:"verdict"`
 	Instances  []control.Instance        `json:"instances"`
 	Mirrors    []control.MirrorStatus    `json:"mirrors"`
-	Partitions []control.Partition       `json:"partitions"` // those that need attention
-	Topics     []control.UnmirroredTopic `json:"topics"`     // that failed as a whole
+	Partitions []control.Partition       `json:"partitions"` // only the partitions that need attention
+	Topics     []control.UnmirroredTopic `json:"topics"`     // topics that failed as a whole
 	Warnings   []control.Warning         `json:"warnings,omitempty"`
 	Switches   []switchover.Check        `json:"switches,omitempty"`
 	Drills     []*ledger.DrillResult     `json:"drills,omitempty"`
@@ -101,7 +102,7 @@ type fullStatus struct {
 	Waves      []monitor.Wave            `json:"waves,omitempty"`
 }
 
-// needsAttention reports whether a partition is one of those that status lists for the operator.
+// needsAttention reports whether `lockstep status` should list a partition for the operator.
 func needsAttention(p control.Partition) bool {
 	switch {
 	case p.Error != "":
@@ -109,18 +110,18 @@ func needsAttention(p control.Partition) bool {
 	case p.LagUnknown:
 		// This instance mirrors the partition, but doesn't know the source's current end offset. The copy may be far behind.
 		return true
-	case isLate(p):
-		// The partition has failed over, and its source has records that are not here.
+	case hasLateRecords(p):
+		// The partition has failed over, and the source has records that the destination lacks.
 		return true
 	case p.TxnStall != nil:
-		// An open transaction on the source holds the copy back.
+		// An open transaction on the source blocks the mirroring of the partition.
 		return true
 	case p.Pending != "" || len(p.WaitingFor) > 0:
-		// The instance that mirrors the partition has yet to handle a command, or other instances have yet to acknowledge the
-		// partition's newest state.
+		// Either the instance that mirrors the partition has not handled a command yet, or other instances have not acknowledged the
+		// partition's newest state yet.
 		return true
 	}
-	// What remains is a partition that has not reached the state that was asked for.
+	// Otherwise the partition needs attention only if it has not reached the requested state.
 	return p.Desired != "" && p.Desired != p.State
 }
 
@@ -138,7 +139,7 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 			return err
 		}
 	}
-	if err := got.takeApart(cmd.Context(), c); err != nil {
+	if err := got.mergeWavesOnOtherCluster(cmd.Context(), c); err != nil {
 		return err
 	}
 	partitions := len(got.Partitions)
@@ -147,42 +148,42 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	if asJSON {
 		return printJSON(cmd.OutOrStdout(), got)
 	}
-	a := newAnswer(cmd, "")
+	a := newOutput(cmd, "")
 	a.wide = true
-	a.gap()
+	a.blankLine()
 	addChecks(a, o)
 	addInstances(a, got.Instances)
 	addMirrors(a, got.Mirrors)
 	addTopics(a, got.Topics, 0, false)
-	// The table of partitions lacks lags and what only other instances see, so an empty one alone doesn't mean that all is
-	// well. The verdict's troubles are the problems that all instances have found. elsewhere says that one of them contradicts
-	// the line "no partition needs attention".
-	elsewhere := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
+	// An empty table of partitions doesn't prove that all is well, because the table ignores lag and the problems that only other instances
+	// see. The verdict contains the problems that all instances have found. contradicted is true if one of these problems contradicts the
+	// line "no partition needs attention".
+	contradicted := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
 		if t.Blocks && len(got.Topics) == 0 {
-			// Something blocks a failover, and no topic in the table above accounts for it.
+			// A problem blocks a failover, and the output lists no failed topic that would explain the problem.
 			return true
 		}
-		// Lag (KindBehind) and a failing cluster concern the partitions, even if the table lists none of them.
+		// Lag (KindBehind) and a failing cluster affect the partitions, even if the table lists no partition.
 		return slices.Contains([]string{verdict.KindBehind, verdict.KindSource, verdict.KindSourceGone, verdict.KindDestination}, t.Kind)
 	})
 	switch {
 	case len(got.Partitions) > 0:
 		addPartitions(a, got.Partitions, true)
-	case partitions > 0 && !elsewhere:
-		// No partition needs attention, and the verdict has no trouble that says otherwise.
-		a.say("%s", allWell(len(got.Topics), partitions))
+	case partitions > 0 && !contradicted:
+		// No partition needs attention, and no problem in the verdict contradicts that.
+		a.printf("%s", partitionsFooter(len(got.Topics), partitions))
 	case partitions == 0 && !o.Verdict.UnderWay():
-		// No partition is mirrored, and Lockstep is not just starting or beginning to copy. So the line says where to look for
-		// the cause.
-		a.say("%s", allWell(len(got.Topics), partitions))
+		// No partition is mirrored, and the reason is not that Lockstep has only just started. So the footer tells the operator where to
+		// look for the cause.
+		a.printf("%s", partitionsFooter(len(got.Topics), partitions))
 	}
 	addWarnings(a, got.Warnings)
-	return a.print()
+	return a.flush()
 }
 
-// allWell returns the last line for the case that no partition needs attention. It still mentions selected topics that
-// are not mirrored.
-func allWell(topics, partitions int) problem.Text {
+// partitionsFooter returns the line that `lockstep status` prints if no partition needs attention. If some selected topics are not
+// mirrored, the line says so.
+func partitionsFooter(topics, partitions int) problem.Text {
 	switch {
 	case topics > 0:
 		return problem.Say("The topics above are not mirrored; no partition of the others needs attention.")

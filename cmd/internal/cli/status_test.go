@@ -85,12 +85,12 @@ func TestWatchOutlastsAnOutage(t *testing.T) {
 	}))
 	defer srv.Close()
 	var out strings.Builder
-	cmd := root()
+	cmd := rootCommand()
 	cmd.SetOut(&out)
 	cmd.SetArgs([]string{"status", "--watch", "--interval", "100ms", "--admin", srv.URL})
 	require.NoError(t, cmd.ExecuteContext(ctx))
 	require.Regexp(t, `^\S* the verdict\n\S+ Not known: .*502.*\n\S* the verdict\n$`, out.String())
-	require.Equal(t, "\x1b[H\x1b[Jtwo rows\none\n", frame([]string{"two rows", "one", "cut"}, 5, 4))
+	require.Equal(t, "\x1b[H\x1b[Jtwo rows\none\n", renderFrame([]string{"two rows", "one", "cut"}, 5, 4))
 }
 
 func TestAWavesLineClaimsOnlyWhatIsKnown(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// These are the exit codes of status --check. They lie above those that every verb has.
+// These are the exit codes of `status --check`. They are higher than the exit codes that all commands share.
 const (
 	exitNotNow     = 4
 	exitSourceGone = 5
@@ -32,18 +32,18 @@ const (
 	exitNotKnown   = 7
 )
 
-// mostTroubles is how many troubles are shown without --wide, if they fit the screen. The most urgent come first.
-const mostTroubles = 3
+// maxProblems is how many problems `lockstep status` shows without --wide, if they fit on the screen. The most urgent problems come first.
+const maxProblems = 3
 
 func verdictError(s verdict.State) error {
 	if s == verdict.Ready {
 		return nil
 	}
 	codes := map[verdict.State]int{verdict.NotNow: exitNotNow, verdict.SourceGone: exitSourceGone, verdict.FailedOver: exitFailedOver}
-	return &saidError{cmp.Or(codes[s], exitNotKnown)}
+	return &reportedError{cmp.Or(codes[s], exitNotKnown)}
 }
 
-func notKnown(why string) *monitor.Overview {
+func unknownOverview(why string) *monitor.Overview {
 	return &monitor.Overview{Verdict: &verdict.Result{At: time.Now().UTC(), Verdict: verdict.NotKnown(why)}}
 }
 
@@ -53,24 +53,25 @@ func getOverview(ctx context.Context, c *admin.Client) (*monitor.Overview, error
 		return nil, err
 	}
 	if o.Verdict == nil {
-		return notKnown("this instance runs an older release, which gives no verdict"), nil
+		return unknownOverview("this instance runs an older release, which gives no verdict"), nil
 	}
 	return &o, nil
 }
 
-// healthy reports whether a verdict needs no more than its first lines.
+// healthy reports whether the verdict is "ready" and lists no problems. The output can then be brief.
 func healthy(v *verdict.Result) bool { return v.State == verdict.Ready && len(v.Troubles) == 0 }
 
-// passes reports whether a check has nothing to say but yes.
-func passes(c switchover.Check) bool {
+// allGatesPass reports whether a switch is ready, and none of its gates has failed or given a warning.
+func allGatesPass(c switchover.Check) bool {
 	return c.Ready && !slices.ContainsFunc(c.Gates, func(g switchover.Gate) bool { return g.Level != switchover.OK })
 }
 
-// firstScreen returns the verdict, what to do, and what needs attention.
-func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
+// verdictOutput returns the main output of `lockstep status`: the verdict, the operator's next step, and the problems that need attention.
+func verdictOutput(cmd *cobra.Command, o *monitor.Overview, wide bool) *textOutput {
 	v := o.Verdict
-	a := newAnswer(cmd, "%s", problem.Text{Words: v.Text, Commands: v.Commands})
-	for _, t := range v.Troubles { // the cause of one may name the command of another
+	a := newOutput(cmd, "%s", problem.Text{Words: v.Text, Commands: v.Commands})
+	for _, t := range v.Troubles {
+		// Collect all suggested commands first, because one problem's cause may mention another problem's command.
 		a.commands.Add(t.Command)
 	}
 	for _, c := range o.Switches {
@@ -81,20 +82,20 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 			a.commands.Add(stored.Drill(d.Text, d.Mirror, d.Topics)...)
 		}
 	}
-	a.wide = wide || !isTerminal(cmd.OutOrStdout()) // a file has room for all that needs attention
+	a.wide = wide || !isTerminal(cmd.OutOrStdout()) // A file or a pipe has no height limit, so it gets every problem.
 	brief := !wide && healthy(v)
-	a.say("%s", v.Next.Text)
+	a.printf("%s", v.Next.Text)
 	a.command(v.Next.Command)
 	if showsAdvice(v, wide) {
-		a.say("%s", v.Advice)
+		a.printf("%s", v.Advice)
 		a.command(v.Command)
 	}
 	for _, m := range v.Mirrors {
-		if len(v.Mirrors) > 1 && !inWaves(o, m.Name) {
-			a.say("  %s: %s", m.Name, m.Text)
+		if len(v.Mirrors) > 1 && !hasWaveRow(o, m.Name) {
+			a.printf("  %s: %s", m.Name, m.Text)
 		}
 	}
-	a.some(len(v.Troubles), mostTroubles, func(i int) {
+	a.addLimited(len(v.Troubles), maxProblems, func(i int) {
 		t := v.Troubles[i]
 		title := t.Title
 		if len(v.Mirrors)+len(o.Waves) > 1 && t.Mirror != "" {
@@ -105,68 +106,69 @@ func firstScreen(cmd *cobra.Command, o *monitor.Overview, wide bool) *answer {
 		} else if where != "" {
 			title += " (" + where + ")"
 		}
-		a.gap()
-		a.say("%s %s", map[bool]string{true: markBad, false: markWarning}[t.Blocks && !v.UnderWay()], title)
+		a.blankLine()
+		a.printf("%s %s", map[bool]string{true: iconBad, false: iconWarning}[t.Blocks && !v.UnderWay()], title)
 		if t.Cause != "" {
-			a.say("  Cause: %s", t.Cause)
+			a.printf("  Cause: %s", t.Cause)
 		}
-		a.say("  %s", t.Remedy)
+		a.printf("  %s", t.Remedy)
 		a.command(t.Command)
 	})
 	if len(o.Switches)+len(o.Drills) > 0 && !brief {
-		a.gap()
+		a.blankLine()
 	}
 	switch s := o.Clusters; {
 	case s == nil:
-		// The installation doesn't stand at two sites.
+		// The installation doesn't have two sites.
 	case s.Disputed:
-		// Both clusters take writes, so neither can be named as the one with the clients.
+		// Both clusters accept writes, so the output can't say which cluster the clients use.
 	case len(s.WavesElsewhere) > 0:
-		a.say("The clients of %s are on %s, and the others on %s.", problem.ListFirst(s.WavesElsewhere, 5), s.Other(), s.InUse)
+		a.printf("The clients of %s are on %s, and the others on %s.", problem.ListFirst(s.WavesElsewhere, 5), s.Other(), s.InUse)
 	case s.Shut != "" && v.Situation == verdict.IsStarting:
-		// The instance is starting, and its front leads to neither cluster yet; Shut says why. InUse may be wrong, because a
-		// ledger that the instance has yet to read may have a later switch.
+		// The instance is starting, and its front doesn't pass clients to either cluster yet; s.Shut gives the reason. s.InUse may be
+		// wrong, because a ledger that the instance has not read yet may record a later switch.
 	default:
-		a.say("The clients are on %s.", s.InUse)
+		a.printf("The clients are on %s.", s.InUse)
 	}
 	if z := v.ZeroLoss; z != nil {
-		a.say("%s", z.Text)
+		a.printf("%s", z.Text)
 		for _, t := range z.Topics {
 			if wide && t.Protected {
-				a.say("  %s %s", markGood, t.Name)
+				a.printf("  %s %s", iconGood, t.Name)
 			} else if wide {
-				a.say("  %s %s", markWarning, t.Name)
+				a.printf("  %s %s", iconWarning, t.Name)
 			}
 		}
 	}
 	for _, c := range o.Switches {
-		if !inWaves(o, c.Mirror) && (!brief || !passes(c)) {
-			a.say("Clients of %s: %s", c.Mirror, c.Verdict)
+		if !hasWaveRow(o, c.Mirror) && (!brief || !allGatesPass(c)) {
+			a.printf("Clients of %s: %s", c.Mirror, c.Verdict)
 		}
 	}
 	for _, d := range o.Drills {
-		if !brief { // one that has failed is a trouble
-			a.say("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
+		if !brief { // A brief output can omit the drills: a failed drill counts as a problem, so the output would not be brief.
+			a.printf("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
 		}
 	}
 	addWaves(a, o.Waves)
 	return a
 }
 
-// showsAdvice reports whether the first screen has v.Advice and v.Command. They come in addition to v.Next, the step that the
-// operator should take next, which is always shown.
+// showsAdvice reports whether the output of `lockstep status` includes v.Advice and v.Command. The operator's next step, v.Next, is shown
+// in any case.
 func showsAdvice(v *verdict.Result, wide bool) bool {
 	if v.State == verdict.Ready {
-		// Below good news, a command would read as an order. So only --wide shows it, and only if the next step has no command.
+		// Below a "ready" verdict, the operator could mistake the advice's command for an instruction. So the advice is shown only with
+		// --wide, and only if the next step has no command of its own.
 		return wide && v.Next.Command == nil
 	}
-	// Only the verdict of an earlier release has no Situation. It has no next step either, so without its advice the operator
-	// would get none.
+	// v.Situation is empty only if the verdict comes from an instance of an earlier release. Such a verdict has no next step, so its advice
+	// is the only guidance for the operator.
 	return v.Situation == ""
 }
 
-// watchStatus shows the verdict until it is interrupted. It outlasts a restart of the instance, and never leaves an old
-// verdict standing.
+// watchStatus fetches and shows the verdict repeatedly, until the user interrupts the command. It keeps running while the instance
+// restarts. If a request fails, it shows the verdict as unknown, so that an outdated verdict never stays on the screen.
 func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSON bool) error {
 	out := verbatim(cmd.OutOrStdout())
 	tick := time.NewTicker(every)
@@ -179,16 +181,16 @@ func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSO
 			err = fmt.Errorf("the instance has not answered within %v", timing.ReportTTL)
 		}
 		if err != nil {
-			o = notKnown(err.Error())
+			o = unknownOverview(err.Error())
 		}
 		switch width, height := terminalSize(out); {
 		case cmd.Context().Err() != nil:
-			return nil // an interrupt is the normal end
+			return nil // an interrupt is the normal way to end --watch
 		case asJSON:
 			err = json.NewEncoder(jsonWriter{out}).Encode(o.Verdict)
 		case height > 0:
-			lines := strings.Split(strings.TrimSuffix(firstScreen(cmd, o, isWide(cmd)).text.String(), "\n"), "\n")
-			_, err = io.WriteString(out, frame(append(lines, lately(o)...), width, height))
+			lines := strings.Split(strings.TrimSuffix(verdictOutput(cmd, o, isWide(cmd)).text.String(), "\n"), "\n")
+			_, err = io.WriteString(out, renderFrame(append(lines, watchFooter(o)...), width, height))
 		default:
 			_, err = fmt.Fprintln(out, utc(o.Verdict.At), printable(o.Verdict.Text))
 		}
@@ -203,7 +205,7 @@ func watchStatus(cmd *cobra.Command, c *admin.Client, every time.Duration, asJSO
 	}
 }
 
-func lately(o *monitor.Overview) []string {
+func watchFooter(o *monitor.Overview) []string {
 	lines := []string{"", "Measured at " + utc(o.Verdict.At) + ". Ctrl-C ends this."}
 	for _, e := range o.Events[:min(len(o.Events), 8)] {
 		line := "  " + utc(e.At) + "  " + e.Text
@@ -215,8 +217,9 @@ func lately(o *monitor.Overview) []string {
 	return lines
 }
 
-// frame redraws a terminal with as many lines as fit, so that the verdict never scrolls away.
-func frame(lines []string, width, height int) string {
+// renderFrame returns a text that clears the terminal and then prints as many of the lines as fit, so that the verdict never scrolls off
+// the screen.
+func renderFrame(lines []string, width, height int) string {
 	var b strings.Builder
 	b.WriteString("\x1b[H\x1b[J")
 	for i, line := range lines {

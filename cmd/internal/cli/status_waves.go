@@ -19,14 +19,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// inWaves reports whether a name has a line among the waves.
-func inWaves(o *monitor.Overview, name string) bool {
+// hasWaveRow reports whether the table of waves has a row for the named wave or mirror.
+func hasWaveRow(o *monitor.Overview, name string) bool {
 	return slices.ContainsFunc(o.Waves, func(w monitor.Wave) bool { return w.Name == name })
 }
 
-// addWaves adds one line for each wave, and then what their clients were refused. A terminal cuts a line short, because a table
-// that wraps can't be read at a glance.
-func addWaves(a *answer, all []monitor.Wave) {
+// addWaves adds a table with one line for each wave to the output, followed by the clients' requests that were refused. On a terminal, long
+// lines are shortened instead of wrapped, because a wrapped table is hard to read at a glance.
+func addWaves(a *textOutput, all []monitor.Wave) {
 	if len(all) == 0 {
 		return
 	}
@@ -37,10 +37,10 @@ func addWaves(a *answer, all []monitor.Wave) {
 		if w.Name == w.Mirror {
 			name += " (the rest)"
 		}
-		could := printable(couldMove(w))
+		could := printable(formatCanMove(w))
 		rows = append(rows, []string{
 			printable(name), printable(cmp.Or(w.On, unknown)), waveLag(w),
-			whoWasRefused(w.Refused), forPerson(a.cmd, could, 0, a.commands.In(could)...),
+			formatRefusedClients(w.Refused), formatMessage(a.cmd, could, 0, a.commands.MentionedIn(could)...),
 		})
 		for _, r := range w.Refused {
 			refused = append(refused,
@@ -64,12 +64,12 @@ func addWaves(a *answer, all []monitor.Wave) {
 		}
 		a.text.WriteString(line + "\n")
 	}
-	a.gap()
+	a.blankLine()
 	add(rows[0])
-	a.some(len(all), len(all), func(i int) { add(rows[i+1]) })
+	a.addLimited(len(all), len(all), func(i int) { add(rows[i+1]) })
 	if len(refused) > 0 {
-		a.gap()
-		a.some(len(refused), mostTroubles, func(i int) { a.say("%s", refused[i]) })
+		a.blankLine()
+		a.addLimited(len(refused), maxProblems, func(i int) { a.printf("%s", refused[i]) })
 	}
 }
 
@@ -89,7 +89,7 @@ func waveLag(w monitor.Wave) string {
 	return verdict.Duration(w.LossSeconds) + ", " + plural.Of(w.LossRecords, "record")
 }
 
-func whoWasRefused(all []waves.Refusal) string {
+func formatRefusedClients(all []waves.Refusal) string {
 	switch len(all) {
 	case 0:
 		return "-"
@@ -99,7 +99,7 @@ func whoWasRefused(all []waves.Refusal) string {
 	return problem.Name(all[0].Client, 20) + " and others"
 }
 
-func couldMove(w monitor.Wave) string {
+func formatCanMove(w monitor.Wave) string {
 	switch {
 	case w.CanMove == monitor.Yes && w.Moved:
 		return "yes, back to " + w.To + problem.UnknownsSuffix(w.Unknowns)
@@ -111,39 +111,43 @@ func couldMove(w monitor.Wave) string {
 	return "not known"
 }
 
-// addChecks adds the gates of each switch. Of a wave it adds only those that have not passed, because the others repeat.
-func addChecks(a *answer, o *monitor.Overview) {
+// addChecks adds the gates of each possible switch to the output. For a wave, it adds only the gates that have not passed, because the
+// passed gates would repeat from wave to wave.
+func addChecks(a *textOutput, o *monitor.Overview) {
 	for _, c := range o.Switches {
 		gates := c.Gates
 		if len(gates) == 0 {
 			continue
 		}
 		if o.Verdict.Situation == verdict.IsGone && o.Clusters != nil {
-			// The installation stands at two sites, and the cluster that the clients use is unreachable. These gates are those
-			// of a planned switch, which needs that cluster. The operator would take their "no" for a "no" to the failover.
+			// The installation has two sites, and the cluster that the clients use is unreachable. These gates belong to a planned switch,
+			// which needs that cluster. They are omitted, because the operator could mistake their "no" to mean that a failover is
+			// impossible.
 			continue
 		}
-		if inWaves(o, c.Mirror) {
+		if hasWaveRow(o, c.Mirror) {
 			gates = slices.DeleteFunc(slices.Clone(gates), func(g switchover.Gate) bool { return g.Level == switchover.OK })
 			if len(gates) == 0 {
 				continue
 			}
 		}
-		a.say("Checks for a switch of %s, which is %s:", c.Mirror, c.State)
+		a.printf("Checks for a switch of %s, which is %s:", c.Mirror, c.State)
 		addGates(a, gates)
 	}
 }
 
-// takeApart replaces the rows of the waves that are on the other cluster with those of the half that copies their topics.
-func (s *fullStatus) takeApart(ctx context.Context, c *admin.Client) error {
+// mergeWavesOnOtherCluster corrects s for the waves whose clients use the other cluster than the remaining clients. The topics of these
+// waves are mirrored in the opposite direction. So it fetches the status of that direction, and replaces the waves' topics, mirrors and
+// partitions in s.
+func (s *fullStatus) mergeWavesOnOtherCluster(ctx context.Context, c *admin.Client) error {
 	if s.Clusters == nil || len(s.Clusters.WavesElsewhere) == 0 {
 		return nil
 	}
 	var other fullStatus
-	there := *c
-	there.SetTarget(s.Clusters.InUse, "", nil)
+	otherClient := *c
+	otherClient.SetTarget(s.Clusters.InUse, "", nil)
 	for _, path := range []string{"/v1/topics", "/v1/mirrors", "/v1/partitions"} {
-		if err := there.Get(ctx, path, nil, &other); err != nil {
+		if err := otherClient.Get(ctx, path, nil, &other); err != nil {
 			return err
 		}
 	}

@@ -13,10 +13,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
-// wording is the one place that fits messages to the person at this command line. The instance that has suggested a
-// command can't know how the operator reaches it, so the command gets the flags by which cmd found its Lockstep.
+// wording returns the rules that adapt messages to the operator who runs cmd. No other place adapts messages.
+//
+// An instance that suggests a command line can't know how the operator connects to Lockstep. So each suggested command line gets the flags
+// with which cmd has connected, such as --config or --admin.
 func wording(cmd *cobra.Command) problem.Wording {
-	names := sittingOf(cmd.Context()).way.Wording()
+	names := invocationOf(cmd.Context()).direction.Wording()
 	return problem.Wording{Prose: names.Prose, Command: func(c problem.Command) problem.Command {
 		if !c.Ours() {
 			return c
@@ -33,15 +35,17 @@ func wording(cmd *cobra.Command) problem.Wording {
 			case given.Changed, name == "config" && !cmd.Flags().Changed("admin"):
 				c = c.With("--"+name, given.Value.String())
 			case name == "config" && to.Flag("admin") == nil:
-				c = c.With("--config", "FILE") // it needs one, and none is known
+				// The suggested command needs a configuration file, but the user gave only --admin. So show a placeholder.
+				c = c.With("--config", "FILE")
 			}
 		}
 		return c
 	}}
 }
 
-// aboutFailure gives the commands back to the text of a failure. Those that select nothing get the topic.
-func aboutFailure(words, mirror, topic string) problem.Text {
+// failureText returns a failure message together with the command lines that it suggests. The message arrives as a plain string, so the
+// command lines are reconstructed. A command line that selects no topics gets --topic with the failed topic.
+func failureText(words, mirror, topic string) problem.Text {
 	w := problem.Wording{Command: func(c problem.Command) problem.Command {
 		if len(c) == 2 || slices.Equal(c[2:], []string{"--discard-local"}) {
 			return c.With("--topic", topic)
@@ -51,39 +55,42 @@ func aboutFailure(words, mirror, topic string) problem.Text {
 	return w.Apply(problem.Text{Words: words, Commands: stored.Failure(words, mirror, topic)})
 }
 
-// withFlags returns a sentence whose commands are complete, for a line that is no part of an answer.
+// withFlags returns the text t with the operator's flags, such as --config, added to each command line that t suggests. It is for lines
+// that are printed directly, and not through a [textOutput].
 func withFlags(cmd *cobra.Command, t problem.Text) string {
 	return wording(cmd).Text(t.Words, t.Commands...)
 }
 
-// forPerson words s and its commands for its reader, with plain causes, blanks what would steer a terminal, and wraps it.
-func forPerson(cmd *cobra.Command, s string, width int, commands ...problem.Command) string {
-	return fit(printableLines(wording(cmd).Text(plain.Cause(s), commands...)), width)
+// formatMessage prepares the message s for a person to read. It rewrites low-level errors in plain words, adds the operator's flags to the
+// suggested command lines, replaces control characters with spaces, and wraps the text to width.
+func formatMessage(cmd *cobra.Command, s string, width int, commands ...problem.Command) string {
+	return wrapLines(printableLines(wording(cmd).Text(plain.Cause(s), commands...)), width)
 }
 
-// hintWriter passes all that a verb prints for a person through forPerson, without commands. Each line must come in one write.
-type hintWriter struct {
+// messageWriter is an io.Writer that wraps a command's standard output or standard error, and makes the text readable for people. It
+// rewrites low-level errors in plain words, removes control characters and wraps long lines. Each line must be passed in a single Write.
+type messageWriter struct {
 	to  io.Writer
 	cmd *cobra.Command
 }
 
-func (h hintWriter) Write(b []byte) (int, error) {
-	if _, err := io.WriteString(h.to, forPerson(h.cmd, string(b), terminalWidth(h.to))); err != nil {
+func (h messageWriter) Write(b []byte) (int, error) {
+	if _, err := io.WriteString(h.to, formatMessage(h.cmd, string(b), terminalWidth(h.to))); err != nil {
 		return 0, err
 	}
 	return len(b), nil
 }
 
-func (h hintWriter) size() (width, height int) { return terminalSize(h.to) }
+func (h messageWriter) size() (width, height int) { return terminalSize(h.to) }
 
-// inFull lists the first few of the commands that a table names, each complete and on a line of its own: nobody can copy one that
-// is wrapped inside a cell.
-func (h hintWriter) inFull(commands suggested, rows []table.Row) string {
+// listCommands returns the first few command lines that a table's cells suggest, each with the operator's flags and on a line of its own.
+// The list is printed below the table, because a command line that is wrapped inside a cell can't be copied.
+func (h messageWriter) listCommands(commands commandSet, rows []table.Row) string {
 	const most = 10
 	var lines []string
 	for _, cell := range slices.Concat(rows...) {
 		text, _ := cell.(string)
-		for _, c := range wording(h.cmd).Commands(commands.In(text)) {
+		for _, c := range wording(h.cmd).Commands(commands.MentionedIn(text)) {
 			if line := "  " + c.String() + "\n"; len(lines) < most && !slices.Contains(lines, line) {
 				lines = append(lines, line)
 			}
@@ -95,9 +102,10 @@ func (h hintWriter) inFull(commands suggested, rows []table.Row) string {
 	return "Commands named above, in full:\n" + strings.Join(lines, "")
 }
 
-// verbatim returns the writer below w for output that is data.
+// verbatim returns the underlying writer if w is a [messageWriter], and otherwise w itself. It is for output that must not be reformatted,
+// such as JSON.
 func verbatim(w io.Writer) io.Writer {
-	if h, ok := w.(hintWriter); ok {
+	if h, ok := w.(messageWriter); ok {
 		return h.to
 	}
 	return w

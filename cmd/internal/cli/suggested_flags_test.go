@@ -30,7 +30,7 @@ func TestSuggestedCommandsAreDataAndExist(t *testing.T) {
 	inSentence := regexp.MustCompile("`lockstep( [-a-z%]| ?$)")
 	logs := regexp.MustCompile(`(?i)log(ger)?\.(Info|Warn|Error)$`)
 	ownWords := regexp.MustCompile(`^(verb|tool)( \+ "[^"]*")?$`)
-	tree, checked := root(), 0
+	tree, checked := rootCommand(), 0
 	logged := map[ast.Node]bool{}
 	eachProductNode(t, func(at token.Position, n ast.Node) {
 		if !logged[n] && !asWritten.MatchString(at.Filename) {

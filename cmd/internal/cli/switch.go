@@ -22,17 +22,19 @@ import (
 )
 
 const (
-	switchPoll = 50 * time.Millisecond
-	// switchSilence is how long an instance may fail to answer before the verb calls the outcome unknown.
-	switchSilence = 15 * time.Second
-	// switchPatience bounds the wait for states that pass by themselves.
-	switchPatience = 2 * time.Minute
-	// switchArrival is how long a report waits to see how the clients fare.
-	switchArrival = 3 * time.Second
+	switchPollInterval = 50 * time.Millisecond
+	// switchResponseTimeout is how long the instance may fail to respond before `lockstep switch` reports that the outcome is unknown.
+	switchResponseTimeout = 15 * time.Second
+	// switchRetryLimit is how long `lockstep switch` at most retries a switch that is refused for a temporary reason.
+	switchRetryLimit = 2 * time.Minute
+	// clientCheckTimeout is how long `lockstep switch` at most waits after a switch, to see whether the new cluster accepts the clients.
+	clientCheckTimeout = 3 * time.Second
 )
 
-type switchVerb struct {
-	to                target
+// switchFlags holds the flags of `lockstep switch`, which moves a front's running clients to the other cluster. Its methods validate the
+// flags and run the command.
+type switchFlags struct {
+	to                adminFlags
 	req               switchover.Request
 	maxPause, timeout time.Duration
 	check, json, lost bool
@@ -40,7 +42,7 @@ type switchVerb struct {
 }
 
 func switchCommand() *cobra.Command {
-	v := &switchVerb{}
+	v := &switchFlags{}
 	cmd := &cobra.Command{
 		Use:   "switch",
 		Short: "Move running clients to the other cluster",
@@ -63,7 +65,7 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return v.run(cmd) },
 	}
-	v.to.flags(cmd)
+	v.to.register(cmd)
 	f := cmd.Flags()
 	f.StringVar(&v.req.To, "to", "", "the cluster that the clients go to")
 	f.BoolVar(&v.lost, "lost", false, "the other cluster is gone: go on without it, and without the records that were not mirrored")
@@ -88,10 +90,12 @@ Exit codes: 0 switched or ready, 1 refused, given up or not ready, 2 wrong usage
 	return cmd
 }
 
-// spell turns --to and --lost into a request. One for the source or the destination is what every release understands.
-func (v *switchVerb) spell() error {
+// translateFlags translates --to and --lost into the fields of the request. For `--to source` and `--to destination`, it uses only the
+// fields that instances of every release understand.
+func (v *switchFlags) translateFlags() error {
 	r := &v.req
-	// --back, --source-lost and --destination-lost are older than --to. Each says where the clients go, and so could contradict it.
+	// --back, --source-lost and --destination-lost are older flags than --to. Each of them implies where the clients go, and so could
+	// contradict --to.
 	namesDirection := r.Back || r.SourceLost || r.DestinationLost
 	switch {
 	case r.To != "" && namesDirection:
@@ -112,8 +116,8 @@ func (v *switchVerb) spell() error {
 	return nil
 }
 
-func (v *switchVerb) validate() error {
-	if err := v.spell(); err != nil {
+func (v *switchFlags) validate() error {
+	if err := v.translateFlags(); err != nil {
 		return err
 	}
 	switch {
@@ -125,7 +129,8 @@ func (v *switchVerb) validate() error {
 		return errors.New("nothing can be checked without the destination: leave out --check")
 	case v.tryLogins && !v.check:
 		return errors.New("--try-logins needs --check")
-	case v.req.DiscardLocal && !v.req.Back && v.req.To == "": // only the instance knows which way a name leads
+	case v.req.DiscardLocal && !v.req.Back && v.req.To == "":
+		// If --to gives a cluster's name, only the instance knows whether that switch leads back.
 		return errors.New("--discard-local needs --back, or --to with the cluster that the clients came from")
 	case v.maxPause < time.Millisecond:
 		return errors.New("--max-pause must be at least 1ms")
@@ -135,7 +140,7 @@ func (v *switchVerb) validate() error {
 	return nil
 }
 
-func (v *switchVerb) run(cmd *cobra.Command) error {
+func (v *switchFlags) run(cmd *cobra.Command) error {
 	if err := v.validate(); err != nil {
 		return &usageError{err}
 	}
@@ -149,19 +154,19 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 	if err := v.confirmLost(cmd, c); err != nil {
 		return err
 	}
-	v.req.By = whoAmI()
+	v.req.By = userAtHost()
 	v.req.MaxPauseMillis = v.maxPause.Milliseconds()
 	a := &switchAttempt{cmd: cmd, client: c, req: v.req}
-	// The requests outlive Ctrl-C, because only their answers tell where the clients are.
+	// Ctrl-C doesn't cancel the requests, because only their responses show which cluster the clients end up on.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), v.timeout)
 	defer cancel()
-	if err := a.beginInTime(ctx, min(v.timeout/2, switchPatience)); err != nil {
+	if err := a.beginWithRetries(ctx, min(v.timeout/2, switchRetryLimit)); err != nil {
 		return err
 	}
-	sittingOf(cmd.Context()).way = a.report.Direction
-	err = a.follow(ctx)
+	invocationOf(cmd.Context()).direction = a.report.Direction
+	err = a.awaitOutcome(ctx)
 	if err == nil {
-		a.lookAtClients(ctx)
+		a.awaitClientLogins(ctx)
 	}
 	switch {
 	case v.json:
@@ -170,12 +175,12 @@ func (v *switchVerb) run(cmd *cobra.Command) error {
 		err = printSwitchReport(cmd, &a.report, v.req.SourceLost || v.req.DestinationLost)
 	}
 	if err == nil && a.report.Outcome != switchover.Switched {
-		return &saidError{code: exitFailed}
+		return &reportedError{code: exitFailed}
 	}
 	return err
 }
 
-func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
+func (v *switchFlags) runCheck(cmd *cobra.Command, c *admin.Client) error {
 	query := url.Values{"mirror": {v.req.Mirror}, "max_pause_ms": {strconv.FormatInt(v.maxPause.Milliseconds(), 10)}}
 	if v.req.To != "" {
 		query.Set("to", v.req.To)
@@ -199,37 +204,39 @@ func (v *switchVerb) runCheck(cmd *cobra.Command, c *admin.Client) error {
 	case v.json:
 		err = printJSON(cmd.OutOrStdout(), check)
 	default:
-		sittingOf(cmd.Context()).way = check.Direction
+		invocationOf(cmd.Context()).direction = check.Direction
 		err = printSwitchCheck(cmd, &check)
 	}
 	if err == nil && !check.Ready {
-		return &saidError{code: exitFailed}
+		return &reportedError{code: exitFailed}
 	}
 	return err
 }
 
-// switchAttempt follows one attempt until it has an outcome.
+// switchAttempt is the command line's state for one attempt at a switch. It starts the attempt through the admin API, polls until the
+// attempt has an outcome, and prints the progress.
 type switchAttempt struct {
 	cmd       *cobra.Command
 	client    *admin.Client
 	req       switchover.Request
-	report    switchover.Report // the newest
-	cancelled bool              // the instance has taken the request to give up
-	shown     string            // the newest line of progress
+	report    switchover.Report // the instance's latest report on the attempt
+	cancelled bool              // the instance has accepted the request to cancel the attempt
+	lastLine  string            // the progress line that was printed last
 }
 
-// beginInTime repeats a request that is refused for a state which passes by itself. After the limit or Ctrl-C, the refusal stands.
-func (a *switchAttempt) beginInTime(ctx context.Context, limit time.Duration) error {
+// beginWithRetries requests the switch, and retries while the switch is refused for a temporary reason. When limit has passed or the user
+// presses Ctrl-C, it gives up, and a.report contains the last refusal.
+func (a *switchAttempt) beginWithRetries(ctx context.Context, limit time.Duration) error {
 	for began := time.Now(); ; a.report = (switchover.Report{}) {
 		err := a.begin(ctx)
-		// A gate may refuse the switch for a reason that ends by itself, such as partitions that are about to be MIRRORING.
-		// Passing says that all reasons are of that kind, apart from those that --force overrules. Only then can waiting help.
+		// A gate may refuse the switch for a temporary reason, such as partitions that are about to be MIRRORING. Waiting helps only if all
+		// reasons are temporary or overruled by --force, which is what Check.RefusedTransiently reports.
 		refusedForNow := err == nil && a.report.Outcome == switchover.Refused && a.report.Check.RefusedTransiently(a.req.Force)
 		if !refusedForNow || time.Since(began) >= limit {
 			return err
 		}
 		a.show("Waiting, because " + a.report.Why)
-		if !backoff.Sleep(a.cmd.Context(), switchPoll) {
+		if !backoff.Sleep(a.cmd.Context(), switchPollInterval) {
 			return nil
 		}
 	}
@@ -244,25 +251,25 @@ func (a *switchAttempt) begin(ctx context.Context) error {
 		return err
 	}
 	if _, refused := errors.AsType[*control.Error](err); err != nil && !refused {
-		return a.unknown(err) // the request may have arrived
+		return a.reportUnknownOutcome(err) // the instance may have received the request and begun the switch
 	}
 	return err
 }
 
-func (a *switchAttempt) follow(ctx context.Context) error {
-	for heard := time.Now(); a.report.Outcome == switchover.Running; {
+func (a *switchAttempt) awaitOutcome(ctx context.Context) error {
+	for lastResponse := time.Now(); a.report.Outcome == switchover.Running; {
 		a.showProgress()
-		if !backoff.Sleep(ctx, switchPoll) {
-			return a.unknown(errors.New("it was still under way when --timeout ran out"))
+		if !backoff.Sleep(ctx, switchPollInterval) {
+			return a.reportUnknownOutcome(errors.New("it was still under way when --timeout ran out"))
 		}
-		switch next, err := a.ask(ctx); {
+		switch next, err := a.fetchReport(ctx); {
 		case err == nil && next.Attempt == a.report.Attempt:
 			a.report = next
-			heard = time.Now()
+			lastResponse = time.Now()
 		case err == nil && next.Attempt > a.report.Attempt:
-			return a.unknown(errors.New("another attempt has begun since"))
-		case err != nil && time.Since(heard) >= switchSilence:
-			return a.unknown(err)
+			return a.reportUnknownOutcome(errors.New("another attempt has begun since"))
+		case err != nil && time.Since(lastResponse) >= switchResponseTimeout:
+			return a.reportUnknownOutcome(err)
 		}
 	}
 	if a.cmd.Context().Err() != nil && a.report.Outcome == switchover.Switched {
@@ -271,22 +278,23 @@ func (a *switchAttempt) follow(ctx context.Context) error {
 	return nil
 }
 
-// lookAtClients renews the report for a few seconds after a switch, so that it names the clients that the new cluster refuses.
-func (a *switchAttempt) lookAtClients(ctx context.Context) {
-	// doubted says that a gate expected the new cluster to refuse some clients, and that the switch went on all the same.
-	doubted := a.report.Check != nil && slices.ContainsFunc(a.report.Check.Gates, func(g switchover.Gate) bool {
+// awaitClientLogins refreshes the report for a few seconds after a switch, so that the report lists the clients that the new cluster
+// refuses.
+func (a *switchAttempt) awaitClientLogins(ctx context.Context) {
+	// refusalsExpected is true if a gate predicted that the new cluster would refuse some clients, and the switch went ahead anyway.
+	refusalsExpected := a.report.Check != nil && slices.ContainsFunc(a.report.Check.Gates, func(g switchover.Gate) bool {
 		return g.Level == switchover.No && needs.IsGate(g.Name)
 	})
-	ctx, cancel := context.WithTimeout(ctx, switchArrival)
+	ctx, cancel := context.WithTimeout(ctx, clientCheckTimeout)
 	defer cancel()
 	r := &a.report
 	// Awaited counts the logins that were in use before the switch, and that the new cluster has neither accepted nor refused yet.
-	for r.Outcome == switchover.Switched && (r.AwaitedLogins > 0 || doubted) {
-		if !backoff.Sleep(a.cmd.Context(), 4*switchPoll) {
+	for r.Outcome == switchover.Switched && (r.AwaitedLogins > 0 || refusalsExpected) {
+		if !backoff.Sleep(a.cmd.Context(), 4*switchPollInterval) {
 			return
 		}
 		a.show("Looking whether the clients work")
-		next, err := a.ask(ctx)
+		next, err := a.fetchReport(ctx)
 		if err != nil || next.Attempt != r.Attempt {
 			return
 		}
@@ -295,9 +303,10 @@ func (a *switchAttempt) lookAtClients(ctx context.Context) {
 	}
 }
 
-// ask returns the newest report. After Ctrl-C it first asks to give the attempt up.
-func (a *switchAttempt) ask(ctx context.Context) (r switchover.Report, err error) {
-	ctx, cancel := context.WithTimeout(ctx, switchSilence)
+// fetchReport fetches the latest report on the switch from the instance. If the user has pressed Ctrl-C, fetchReport first requests that
+// the attempt be cancelled.
+func (a *switchAttempt) fetchReport(ctx context.Context) (r switchover.Report, err error) {
+	ctx, cancel := context.WithTimeout(ctx, switchResponseTimeout)
 	defer cancel()
 	if a.cmd.Context().Err() != nil && !a.cancelled {
 		err = a.client.Post(ctx, switchover.PathCancel, switchover.CancelRequest{
@@ -316,7 +325,7 @@ func (a *switchAttempt) ask(ctx context.Context) (r switchover.Report, err error
 }
 
 func (a *switchAttempt) showProgress() {
-	line := switchStep(a.report.CurrentStep)
+	line := describeSwitchStep(a.report.CurrentStep)
 	if a.report.Why != "" {
 		line += ": " + a.report.Why
 	}
@@ -327,15 +336,15 @@ func (a *switchAttempt) showProgress() {
 }
 
 func (a *switchAttempt) show(line string) {
-	if line != a.shown {
-		a.shown = line
+	if line != a.lastLine {
+		a.lastLine = line
 		fmt.Fprintln(a.cmd.ErrOrStderr(), printable(withFlags(a.cmd, problem.Text{Words: line, Commands: a.report.Commands})))
 	}
 }
 
-func (a *switchAttempt) unknown(why error) error {
+func (a *switchAttempt) reportUnknownOutcome(why error) error {
 	text := problem.Say("lockstep: the outcome of the switch is not known: %v. %s at any instance tells where the clients are.",
 		why, problem.Run("status"))
 	fmt.Fprintln(a.cmd.ErrOrStderr(), printable(withFlags(a.cmd, text)))
-	return &saidError{code: exitTimedOut}
+	return &reportedError{code: exitTimedOut}
 }

@@ -17,7 +17,7 @@ func (keyboard) size() (width, height int) { return 200, 24 }
 
 // atTerminal runs a command line as a person would who types an answer.
 func (s *site) atTerminal(line, typed string) (string, int) {
-	cmd, out := root(), &screen{width: 200}
+	cmd, out := rootCommand(), &screen{width: 200}
 	cmd.SetIn(keyboard{strings.NewReader(typed)})
 	cmd.SetOut(out)
 	cmd.SetErr(out)

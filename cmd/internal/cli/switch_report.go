@@ -15,16 +15,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// addGates adds the checks of a switch that say no or warn, and with --wide the others too.
-func addGates(a *answer, gates []switchover.Gate) {
+// addGates adds the gates that have failed or given a warning to the output. With --wide, it also adds the gates that have passed.
+func addGates(a *textOutput, gates []switchover.Gate) {
 	a.commands.Add(switchover.Commands(gates)...)
-	for _, mark := range []string{markBad, markWarning, markGood} {
+	for _, icon := range []string{iconBad, iconWarning, iconGood} {
 		for _, g := range gates {
-			// A mark is the symbol before a line. Each round lists the gates with one mark, so that those which say no come first.
-			if markOf(g.Level) != mark {
+			// Each pass of the outer loop lists the gates with one icon, so that the failed gates come first.
+			if levelIcon(g.Level) != icon {
 				continue
 			}
-			if mark == markGood && !a.wide {
+			if icon == iconGood && !a.wide {
 				// Only --wide lists the gates that have passed.
 				continue
 			}
@@ -32,107 +32,111 @@ func addGates(a *answer, gates []switchover.Gate) {
 			if g.Remedy != "" {
 				text += " To do: " + g.Remedy
 			}
-			a.entry(mark, text)
+			a.entry(icon, text)
 		}
 	}
 }
 
-func markOf(l switchover.Level) string {
+func levelIcon(l switchover.Level) string {
 	switch l {
 	case switchover.OK:
-		return markGood
+		return iconGood
 	case switchover.No:
-		return markBad
+		return iconBad
 	default:
-		return markWarning
+		return iconWarning
 	}
 }
 
 func printSwitchCheck(cmd *cobra.Command, c *switchover.Check) error {
-	a := newAnswer(cmd, "%s", problem.Text{Words: c.Verdict, Commands: switchover.Commands(c.Gates)})
+	a := newOutput(cmd, "%s", problem.Text{Words: c.Verdict, Commands: switchover.Commands(c.Gates)})
 	addGates(a, c.Gates)
-	a.hint("the checks that have passed")
-	return a.print()
+	a.wideHint("the checks that have passed")
+	return a.flush()
 }
 
-// printSwitchReport prints the report of an attempt that has ended. lost says that it was given --lost.
+// printSwitchReport prints the report on a switch attempt that has ended. lost is true if the user gave --lost.
 func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) error {
-	a := newAnswer(cmd, "%s", problem.Text{Words: switchOutcome(r), Commands: r.Commands})
+	a := newOutput(cmd, "%s", problem.Text{Words: switchOutcome(r), Commands: r.Commands})
 	for _, p := range r.RefusedClients {
-		a.list(markBad, []string{a.commands.Sprintf("%s: %s", p.Cause, p.ToDo())})
+		a.list(iconBad, []string{a.commands.Sprintf("%s: %s", p.Cause, p.ToDo())})
 	}
 	if r.AwaitedLogins > 0 {
-		a.list(markWarning, []string{
+		a.list(iconWarning, []string{
 			a.commands.Sprintf("the destination has yet to see %s of the clients; %s names any that it refuses",
 				plural.Of(r.AwaitedLogins, "login"), problem.Run("status")),
 		})
 	}
 	if lost && r.Outcome == switchover.Switched {
-		addFailover(a, r)
+		addLostSwitch(a, r)
 	} else {
-		addSwitch(a, r)
+		addPlannedSwitch(a, r)
 	}
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
 	alreadyNamed := len(problem.Commands{back}.In(r.Monitoring)) > 0
 	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
-	// r.To is empty if the configuration gives the clusters no names, and only then is the way back suggested with --back.
-	// r.Watch is the report's closing sentence, which may have suggested the same command already.
+	// Suggest the check for switching back with --back only if the configuration gives the clusters no names, in which case r.To is empty.
+	// Don't repeat the suggestion if the report's closing sentence, r.Watch, already contains it.
 	if switchedToDestination && r.To == "" && !alreadyNamed {
-		a.say("%s says whether the clients can go back.", back)
+		a.printf("%s says whether the clients can go back.", back)
 	}
 	var steps []string
 	for _, s := range r.Steps {
-		steps = append(steps, control.Verb(s.Name).Name()+" "+inMillis(s.Millis))
+		steps = append(steps, control.Verb(s.Name).Name()+" "+formatMillis(s.Millis))
 	}
 	if a.wide && len(steps) > 0 {
-		a.say("Steps: %s.", strings.Join(steps, ", "))
+		a.printf("Steps: %s.", strings.Join(steps, ", "))
 	}
-	return a.print()
+	return a.flush()
 }
 
-// addFailover begins with what to do now, and ends with what to do when the lost cluster is back.
-func addFailover(a *answer, r *switchover.Report) {
-	a.list(markWarning, r.Warnings)
-	a.say("%s", withFullStop(r.Data))
+// addLostSwitch adds the details of a successful `switch --lost` to the output. They begin with what the operator must do now, and end with
+// what to do when the lost cluster is back.
+func addLostSwitch(a *textOutput, r *switchover.Report) {
+	a.list(iconWarning, r.Warnings)
+	a.printf("%s", withFullStop(r.Data))
 	if r.Check != nil {
-		// The gates ran before the failover. Some are left out, because the report's warnings and its closing sentence,
-		// r.Watch, now say what has really happened.
+		// The gates were checked before the failover, so they are only predictions. Some gates are omitted, because the report's warnings
+		// and its closing sentence, r.Watch, now say what has really happened.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
 			switch g.Name {
 			case "instances":
-				return true // Left out: it has predicted which instances would miss the switch.
+				return true // This gate only predicted which instances would miss the switch.
 			case "source":
-				// Left out if the clusters have names (r.To is set), or if it only warned that the lost source still responded.
+				// Omit this gate if the clusters have names (r.To is set), or if the gate only warned that the lost source still responded.
 				return r.To != "" || g.LostClusterResponds
 			}
 			return false
 		}))
 	}
 	if r.Clients != nil {
-		a.say("%s", whatClientsSaw(r))
+		a.printf("%s", describeClientImpact(r))
 	}
-	a.say("%s", withFullStop(r.Monitoring))
+	a.printf("%s", withFullStop(r.Monitoring))
 }
 
-func addSwitch(a *answer, r *switchover.Report) {
-	a.say("%s", withFullStop(r.Data))
-	a.say("%s", whatClientsSaw(r))
+// addPlannedSwitch adds the details of a planned switch to the output. It also serves for a `switch --lost` that has not succeeded.
+func addPlannedSwitch(a *textOutput, r *switchover.Report) {
+	a.printf("%s", withFullStop(r.Data))
+	a.printf("%s", describeClientImpact(r))
 	var writers []string
 	for _, w := range r.Writers {
-		writers = append(writers, writerPastFront(w))
+		writers = append(writers, describeBypassingWriter(w))
 	}
-	a.list(markBad, writers)
-	a.list(markWarning, r.Warnings)
-	if r.Check != nil { // the warnings say what has really happened to the consumers
+	a.list(iconBad, writers)
+	a.list(iconWarning, r.Warnings)
+	if r.Check != nil {
+		// After a successful switch, omit the warning of the gate "consumers". The report's warnings say what has really happened to the
+		// consumers.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
 			return g.Name == "consumers" && g.Level != switchover.OK && r.Outcome == switchover.Switched
 		}))
 	}
-	a.say("%s", withFullStop(r.Monitoring))
+	a.printf("%s", withFullStop(r.Monitoring))
 }
 
-// switchStep says what a step of a switch does.
-func switchStep(name string) string {
+// describeSwitchStep returns the progress line for the named step of a switch.
+func describeSwitchStep(name string) string {
 	return cmp.Or(map[string]string{
 		"":             "Switching",
 		"seat":         "Building the running groups on the other cluster",
@@ -152,16 +156,16 @@ func switchStep(name string) string {
 	}[name], name)
 }
 
-func inMillis(ms int64) string {
+func formatMillis(ms int64) string {
 	if ms == 0 {
 		return "<1ms"
 	}
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-func whatClientsSaw(r *switchover.Report) (s string) {
+func describeClientImpact(r *switchover.Report) (s string) {
 	if r.PauseMillis > 0 {
-		s = "Clients were held back for " + inMillis(r.PauseMillis) + ". "
+		s = "Clients were held back for " + formatMillis(r.PauseMillis) + ". "
 	}
 	c := r.Clients
 	switch {
@@ -171,7 +175,7 @@ func whatClientsSaw(r *switchover.Report) (s string) {
 		return s + "The number of connections that moved is not known, because an instance did not report it."
 	}
 	s += fmt.Sprintf("%d of %s moved, and the longest wait was %s.",
-		c.Moved, plural.Of(c.Connections, "connection"), inMillis(c.LongestWaitMillis))
+		c.Moved, plural.Of(c.Connections, "connection"), formatMillis(c.LongestWaitMillis))
 	if c.Moved < c.Connections {
 		s += " The rest had not reached a broker yet, so they did not have to move."
 	}
@@ -182,7 +186,7 @@ func whatClientsSaw(r *switchover.Report) (s string) {
 	return s
 }
 
-func writerPastFront(w switchover.DirectWrites) string {
+func describeBypassingWriter(w switchover.DirectWrites) string {
 	s := fmt.Sprintf("Topic %s grew by %s (%.1f a second) past the front", w.Topic, plural.Of(w.Offsets, "offset"), w.Rate)
 	if len(w.Producers) > 0 {
 		s += fmt.Sprintf(", from the producer ids %v", w.Producers)

@@ -45,7 +45,7 @@ func runSwitch(t *testing.T, flags string, interrupt bool, list ...any) (r switc
 		_ = json.NewEncoder(w).Encode(answer)
 	}))
 	var out, progress bytes.Buffer
-	cmd := root()
+	cmd := rootCommand()
 	cmd.SetOut(&out)
 	cmd.SetErr(&progress)
 	cmd.SetArgs(strings.Fields("switch --mirror dc1 --admin " + srv.URL + " " + flags))

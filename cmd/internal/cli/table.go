@@ -14,39 +14,45 @@ import (
 )
 
 const (
-	wideMost  = 60 // the greatest width of a wrapped column
-	wideLeast = 24 // its least width; if that doesn't fit, rows are printed as blocks
+	maxWrappedWidth = 60 // maxWrappedWidth is the maximum width of a column whose text is wrapped.
+	// minWrappedWidth is the minimum width of a column whose text is wrapped. If the terminal has no room for this width, each row is
+	// printed as a block of lines.
+	minWrappedWidth = 24
 )
 
-// tableText draws rows for w, and wraps the columns in wide, which count from 1. To fit a terminal, it drops the borders
-// and empty columns, and wraps the headings. If that is not enough, it draws each row as a block of lines. Below the rows it lists
-// those of the commands that they name.
-func tableText(w io.Writer, commands suggested, header table.Row, rows []table.Row, wide ...int) string {
-	rows = asText(rows, wide)
+// tableText renders a table for the writer w. wrapped lists the columns whose text is wrapped, counted from 1. The command lines that the
+// cells suggest are listed below the table.
+//
+// If the table is too wide for the terminal, tableText drops the borders and the empty columns, and wraps the headings. If that is not
+// enough, it renders each row as a block of lines.
+func tableText(w io.Writer, commands commandSet, header table.Row, rows []table.Row, wrapped ...int) string {
+	rows = sanitiseCells(rows, wrapped)
 	var below string
-	if h, ok := w.(hintWriter); ok {
-		below = h.inFull(commands, rows)
-		names := sittingOf(h.cmd.Context()).way.Wording() // the user's flags would only widen the cells
+	if h, ok := w.(messageWriter); ok {
+		below = h.listCommands(commands, rows)
+		// Don't add the user's flags to the command lines inside the cells, because that would only widen the cells.
+		names := invocationOf(h.cmd.Context()).direction.Wording()
 		for _, row := range rows {
-			for _, i := range wide {
+			for _, i := range wrapped {
 				if i <= len(row) {
 					cell := fmt.Sprint(row[i-1])
-					row[i-1] = names.Text(cell, commands.In(cell)...)
+					row[i-1] = names.Text(cell, commands.MentionedIn(cell)...)
 				}
 			}
 		}
 	}
-	return renderTable(terminalWidth(w), header, rows, wide...) + "\n" + below
+	return renderTable(terminalWidth(w), header, rows, wrapped...) + "\n" + below
 }
 
-// asText makes each cell one printable line. Only the wide columns hold sentences, which may suggest commands.
-func asText(rows []table.Row, wide []int) []table.Row {
+// sanitiseCells returns a copy of rows in which each cell is one line without control characters. Only the wrapped columns contain
+// sentences, which may suggest command lines. The cells of the other columns are treated as names, and are quoted if necessary.
+func sanitiseCells(rows []table.Row, wrapped []int) []table.Row {
 	out := make([]table.Row, len(rows))
 	for n, row := range rows {
 		out[n] = slices.Clone(row)
 		for i, cell := range row {
 			switch s := fmt.Sprint(cell); {
-			case slices.Contains(wide, i+1):
+			case slices.Contains(wrapped, i+1):
 				out[n][i] = plain.Cause(printable(s))
 			case printableName(s) != s:
 				out[n][i] = printableName(s)
@@ -58,21 +64,21 @@ func asText(rows []table.Row, wide []int) []table.Row {
 
 var trailingSpace = regexp.MustCompile(`(?m) +$`)
 
-func renderTable(width int, header table.Row, rows []table.Row, wide ...int) string {
+func renderTable(width int, header table.Row, rows []table.Row, wrapped ...int) string {
 	widths := make([]int, len(header))
-	for _, i := range wide {
-		widths[i-1] = wideMost
+	for _, i := range wrapped {
+		widths[i-1] = maxWrappedWidth
 	}
 	s := drawTable(table.StyleLight, header, rows, widths)
 	if width == 0 || text.LongestLineLen(s) <= width {
 		return s
 	}
-	var keep, wideHere []int
+	var keep, keptWrapped []int
 	for i := range header {
 		if slices.ContainsFunc(rows, func(r table.Row) bool { return fmt.Sprint(r[i]) != "" }) {
 			keep = append(keep, i)
-			if slices.Contains(wide, i+1) {
-				wideHere = append(wideHere, len(keep)-1)
+			if slices.Contains(wrapped, i+1) {
+				keptWrapped = append(keptWrapped, len(keep)-1)
 			}
 		}
 	}
@@ -84,7 +90,7 @@ func renderTable(width int, header table.Row, rows []table.Row, wide ...int) str
 		for _, word := range strings.Fields(fmt.Sprint(header[i])) {
 			widths[i] = max(widths[i], text.StringWidth(word))
 		}
-		if slices.Contains(wideHere, i) {
+		if slices.Contains(keptWrapped, i) {
 			continue
 		}
 		for _, r := range rows {
@@ -92,15 +98,15 @@ func renderTable(width int, header table.Row, rows []table.Row, wide ...int) str
 		}
 		left -= widths[i]
 	}
-	for n, i := range wideHere {
-		each := left / (len(wideHere) - n)
+	for n, i := range keptWrapped {
+		each := left / (len(keptWrapped) - n)
 		longest := 0
 		for _, r := range rows {
 			longest = max(longest, text.StringWidth(fmt.Sprint(r[i])))
 		}
 		widths[i] = max(widths[i], min(longest, each))
 		left -= widths[i]
-		if widths[i] < min(longest, wideLeast) {
+		if widths[i] < min(longest, minWrappedWidth) {
 			left = -1
 		}
 	}
@@ -130,8 +136,7 @@ func columnsOf(rows []table.Row, keep []int) []table.Row {
 	return out
 }
 
-// drawTable draws a table; a column is at most as wide as widths says, 0 for
-// no bound.
+// drawTable renders a table in the given style. widths has the maximum width of each column, where 0 means no limit.
 func drawTable(style table.Style, header table.Row, rows []table.Row, widths []int) string {
 	t := table.NewWriter()
 	t.SetStyle(style)
@@ -147,7 +152,7 @@ func drawTable(style table.Style, header table.Row, rows []table.Row, widths []i
 	return t.Render()
 }
 
-// drawBlocks draws each row as lines of a heading and a value.
+// drawBlocks renders each row as a block of lines, where each line has a column's heading and the row's value in that column.
 func drawBlocks(width int, header table.Row, rows []table.Row) string {
 	key := 0
 	for _, h := range header {
@@ -161,7 +166,7 @@ func drawBlocks(width int, header table.Row, rows []table.Row) string {
 			if s == "" {
 				continue
 			}
-			lines := strings.Split(text.WrapSoft(s, max(width-key-2, wideLeast)), "\n")
+			lines := strings.Split(text.WrapSoft(s, max(width-key-2, minWrappedWidth)), "\n")
 			for n, l := range lines {
 				h := ""
 				if n == 0 {

@@ -9,17 +9,18 @@ import (
 	"golang.org/x/term"
 )
 
-// sized is a stream that knows the size of its terminal.
-type sized interface{ size() (width, height int) }
+// sizedStream is an input or output stream that reports the width and height of its terminal. It lets a wrapper around a stream, or a fake
+// in a test, be treated as a terminal.
+type sizedStream interface{ size() (width, height int) }
 
-// terminalSize returns zeros if stream is no terminal.
+// terminalSize returns the width and height of the stream's terminal, or zeros if the stream is not a terminal.
 func terminalSize(stream any) (width, height int) {
 	switch s := stream.(type) {
-	case sized:
+	case sizedStream:
 		return s.size()
 	case *os.File:
 		if width, height, err := term.GetSize(int(s.Fd())); err == nil {
-			if width == 0 { // a serial line, or a container's terminal that nobody has measured
+			if width == 0 { // A serial line or a container's terminal may report no size, so assume a default size.
 				return 80, 24
 			}
 			return width, height
@@ -36,31 +37,33 @@ func terminalWidth(stream any) int {
 func isTerminal(stream any) bool { return terminalWidth(stream) > 0 }
 
 var (
-	// unbroken matches a word. A command in backticks counts as one, so that it can be copied.
-	unbroken = regexp.MustCompile("(?:`[^`]*`|\\S)+")
-	// commandLine matches a line that is one command.
+	// wordPattern matches a word for line wrapping. A command line in backticks counts as one word, so that it stays on one line and can be
+	// copied.
+	wordPattern = regexp.MustCompile("(?:`[^`]*`|\\S)+")
+	// commandLine matches a line that consists of a shell command.
 	commandLine = regexp.MustCompile(`^ *\$ |^ *kafka-[-a-z]+\.sh |^ +lockstep [a-z]`)
-	// lead matches what the further lines of a paragraph are indented by.
-	lead = regexp.MustCompile(`^ *(?:[` + markBad + markWarning + markGood + `] )?`)
+	// indentPattern matches the leading spaces and the icon of a line. When the line is wrapped, the continuation lines are indented by the
+	// width of the match.
+	indentPattern = regexp.MustCompile(`^ *(?:[` + iconBad + iconWarning + iconGood + `] )?`)
 )
 
-// fit wraps each line of s that is wider than width, except commands. A pipe has the width 0 and keeps its lines whole,
-// so that grep finds them.
-func fit(s string, width int) string {
+// wrapLines wraps each line of s that is wider than width, except for lines that consist of a shell command. If width is 0, as it is for a
+// pipe, nothing is wrapped, so that grep finds whole lines.
+func wrapLines(s string, width int) string {
 	lines := strings.Split(s, "\n")
 	for i, line := range lines {
 		if width > 0 && text.StringWidth(line) > width && !commandLine.MatchString(line) {
-			head := lead.FindString(line)
+			head := indentPattern.FindString(line)
 			lines[i] = wrap(head, line[len(head):], width)
 		}
 	}
 	return strings.Join(lines, "\n")
 }
 
-// wrap returns head and body, with the body wrapped below itself.
+// wrap returns head followed by body, wrapped to width. The continuation lines are indented by the width of head.
 func wrap(head, body string, width int) string {
 	done, row := "", head
-	for i, word := range unbroken.FindAllString(body, -1) {
+	for i, word := range wordPattern.FindAllString(body, -1) {
 		switch {
 		case i == 0:
 			row += word

@@ -7,19 +7,21 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// hideMissingTokenFile keeps suggested commands from repeating a --token-file that doesn't exist, which may be the token
-// itself. The verb's own variable keeps the value.
+// hideMissingTokenFile makes suggested command lines show "FILE" in place of a --token-file that doesn't exist. The user may have passed
+// the secret token itself instead of a path. The running command still uses the original value.
 func hideMissingTokenFile(cmd *cobra.Command, _ []string) {
 	flag := cmd.Flag("token-file")
-	if flag == nil || !flag.Changed { // A verb below this one may lack the flag.
+	if flag == nil || !flag.Changed { // A subcommand inherits this hook, but may have no --token-file flag.
 		return
 	}
 	_, err := os.Lstat(flag.Value.String())
 	if err != nil {
-		flag.Value = someFile{flag.Value}
+		flag.Value = filePlaceholder{flag.Value}
 	}
 }
 
-type someFile struct{ pflag.Value }
+// filePlaceholder wraps the value of a command-line flag so that it prints as "FILE". It keeps a value that may be a secret out of the
+// command lines that Lockstep suggests.
+type filePlaceholder struct{ pflag.Value }
 
-func (someFile) String() string { return "FILE" }
+func (filePlaceholder) String() string { return "FILE" }

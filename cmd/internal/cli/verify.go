@@ -26,11 +26,12 @@ import (
 // exitNotCompared is verify's exit code for an incomplete comparison. It equals exitUsage.
 const exitNotCompared = 2
 
+// verifyFlags holds the flags of `lockstep verify`, which compares a mirror's source with its destination record by record.
 type verifyFlags struct {
 	config string
-	sel    selection
+	sel    selectionFlags
 	where  verify.Endpoint
-	opts   verify.Options // only the fields that flags set
+	opts   verify.Options // only the fields that are bound to flags are used
 	rate   config.Bytes
 	quiet  bool
 	json   bool
@@ -68,13 +69,13 @@ Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clu
 				}
 			}
 			if code != 0 {
-				return &saidError{code: code}
+				return &reportedError{code: code}
 			}
 			return nil
 		},
 	}
 	configFlag(cmd, &v.config)
-	v.sel.flags(cmd, false)
+	v.sel.register(cmd, false)
 	f := cmd.Flags()
 	proxyFlags(cmd, &v.where)
 	f.Var(&v.rate, "rate", "most bytes to read in a second, both sides together, such as 50MiB; 0: no bound")
@@ -106,19 +107,21 @@ func proxyFlags(cmd *cobra.Command, w *verify.Endpoint) {
 	cmd.MarkFlagsRequiredTogether("destination-cert", "destination-key")
 }
 
-// bothSides returns the clients of a mirror's source and of its destination's proxy.
-func bothSides(ctx context.Context, c *config.Config, mirror string, w verify.Endpoint) (verify.Options, error) {
-	shown := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
-	if shown && !c.TwoWay() {
+// comparisonClients returns the options for two Kafka clients: a client of the mirror's source, and a client that reads the destination
+// through Lockstep's proxy.
+func comparisonClients(ctx context.Context, c *config.Config, mirror string, w verify.Endpoint) (verify.Options, error) {
+	hasDestinationProxy := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
+	if hasDestinationProxy && !c.TwoWay() {
 		return verify.FromConfig(network.Of(ctx), c, mirror, w)
 	}
-	// Every listener is a front, and shows the cluster with the clients.
+	// A front leads to whichever cluster the clients use, so it can't be relied on to reach the destination. Read the destination through a
+	// proxy inside this process instead.
 	o, err := verify.FromConfig(network.Of(ctx), c, mirror, verify.Endpoint{Bootstrap: c.Destination.Bootstrap})
 	if err == nil {
 		o.Source, err = sourceOptions(ctx, c, cmp.Or(c.MirrorNamed(mirror), &c.Mirrors[0]))
 	}
 	if err == nil {
-		o.Destination, err = look(ctx, c.Destination)
+		o.Destination, err = startLocalProxy(ctx, c.Destination)
 	}
 	return o, err
 }
@@ -126,12 +129,12 @@ func bothSides(ctx context.Context, c *config.Config, mirror string, w verify.En
 func (v *verifyFlags) options(ctx context.Context) (verify.Options, error) {
 	c, err := config.Load(v.config)
 	if err == nil {
-		c, err = half(ctx, c, following)
+		c, err = chooseDestination(ctx, c, clusterWithoutClients)
 	}
 	if err != nil {
 		return verify.Options{}, err
 	}
-	o, err := bothSides(ctx, c, v.sel.Mirror, v.where)
+	o, err := comparisonClients(ctx, c, v.sel.Mirror, v.where)
 	if err != nil {
 		return verify.Options{}, err
 	}
@@ -159,10 +162,10 @@ func (v *verifyFlags) run(cmd *cobra.Command) (code int, err error) {
 	}
 	bar := &verifyBar{to: verbatim(cmd.ErrOrStderr())}
 	if !v.quiet && isTerminal(bar.to) {
-		o.Progress = bar.tell
+		o.Progress = bar.update
 	}
 	r, err := verify.Run(cmd.Context(), o)
-	bar.end()
+	bar.clear()
 	if err != nil && len(r.Partitions) == 0 {
 		return 0, err
 	}
@@ -180,13 +183,13 @@ func (v *verifyFlags) run(cmd *cobra.Command) (code int, err error) {
 	return code, err
 }
 
-// verifyBar shows the progress.
+// verifyBar is the progress bar that `lockstep verify` shows on a terminal while it compares the two clusters.
 type verifyBar struct {
 	to  io.Writer
 	bar *progressbar.ProgressBar
 }
 
-func (b *verifyBar) tell(p verify.Progress) {
+func (b *verifyBar) update(p verify.Progress) {
 	if b.bar == nil {
 		b.bar = progressbar.NewOptions64(max(p.Total, 1), progressbar.OptionSetWriter(b.to), progressbar.OptionSetDescription("comparing"),
 			progressbar.OptionSetWidth(10), progressbar.OptionShowCount(),
@@ -197,13 +200,14 @@ func (b *verifyBar) tell(p verify.Progress) {
 	_ = b.bar.Set64(p.Done)
 }
 
-func (b *verifyBar) end() {
+func (b *verifyBar) clear() {
 	if b.bar != nil {
 		_ = b.bar.Clear()
 	}
 }
 
-// partitionNumber formats a partition, or returns "-" for the row of a topic that only one side has.
+// partitionNumber formats a partition's number. It returns "-" for a negative number, which stands for a whole topic that only one cluster
+// has.
 func partitionNumber(n int32) string {
 	if n < 0 {
 		return "-"
@@ -211,14 +215,14 @@ func partitionNumber(n int32) string {
 	return num(int64(n))
 }
 
-// mostDifferences is how many differences fit one screen.
-const mostDifferences = 1
+// maxDifferences is how many differences `lockstep verify` prints without --wide, so that the output fits on one screen.
+const maxDifferences = 1
 
 func printVerify(cmd *cobra.Command, r *verify.Report) error {
 	var rows []table.Row
 	var differences []*verify.Difference
 	var different []string
-	var failures, remarks alike
+	var failures, remarks remarkList
 	var commands problem.Commands
 	for i := range r.Partitions {
 		p := &r.Partitions[i]
@@ -254,14 +258,14 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 	case verify.Equal:
 		result = "Both sides are equal"
 	case verify.Different:
-		result = "The two sides differ in " + someOf(different)
+		result = "The two sides differ in " + listSome(different)
 	}
-	a := newAnswer(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.",
+	a := newOutput(cmd, "%s: %s of %s compared, %d MiB read in %.1f s.",
 		result, plural.Of(r.Records, "record"), plural.Of(len(r.Partitions), "partition"), r.Bytes>>20, r.Seconds)
 	a.commands.Add(commands...)
-	a.some(len(differences), mostDifferences, func(i int) {
-		for line := range strings.SplitSeq(markBad+" "+differences[i].String(), "\n") {
-			a.say("%s", line)
+	a.addLimited(len(differences), maxDifferences, func(i int) {
+		for line := range strings.SplitSeq(iconBad+" "+differences[i].String(), "\n") {
+			a.printf("%s", line)
 		}
 	})
 	if a.wide {
@@ -269,8 +273,8 @@ func printVerify(cmd *cobra.Command, r *verify.Report) error {
 			"topic", "partition", "outcome", "from", "to", "records", "batches whole / by records", "epochs", "notes",
 		}, rows, 9)
 	} else {
-		a.listAlike(markBad, failures)
-		a.listAlike(markWarning, remarks)
+		a.listRemarks(iconBad, failures)
+		a.listRemarks(iconWarning, remarks)
 	}
-	return a.print()
+	return a.flush()
 }

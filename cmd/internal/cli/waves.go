@@ -17,7 +17,7 @@ import (
 )
 
 func wavesCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var watch switchover.WatchRequest
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -32,7 +32,7 @@ The proposal rests on what the fronts have seen. They watch from --watch on, and
 
 ` + exitCodes,
 		Args: cobra.NoArgs,
-		RunE: to.asking(func(cmd *cobra.Command, c *admin.Client, _ []string) (err error) {
+		RunE: to.withClient(func(cmd *cobra.Command, c *admin.Client, _ []string) (err error) {
 			var got switchover.Proposals
 			if cmd.Flags().Changed("watch") {
 				err = c.Post(cmd.Context(), switchover.PathWatch, watch, &got)
@@ -50,7 +50,7 @@ The proposal rests on what the fronts have seen. They watch from --watch on, and
 			return printProposals(cmd, got.Mirrors)
 		}),
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	cmd.Flags().StringVarP(&watch.Mirror, "mirror", "m", "", "only this mirror")
 	cmd.Flags().BoolVar(&watch.On, "watch", false,
 		"let the fronts begin to note what their clients write and read; --watch=false ends that, and forgets it")
@@ -63,11 +63,11 @@ func printProposals(cmd *cobra.Command, all []switchover.Proposal) (err error) {
 		switch {
 		case err != nil:
 		case !p.Watching:
-			err = newAnswer(cmd, "The fronts of mirror %s don't note what their clients do; %s begins that.",
-				p.Mirror, problem.Run("waves --watch")).print()
+			err = newOutput(cmd, "The fronts of mirror %s don't note what their clients do; %s begins that.",
+				p.Mirror, problem.Run("waves --watch")).flush()
 		case cmd.Flags().Changed("watch"):
-			err = newAnswer(cmd, "The fronts of mirror %s are watching. When every job has run once, %s proposes the waves.",
-				p.Mirror, problem.Run("waves")).print()
+			err = newOutput(cmd, "The fronts of mirror %s are watching. When every job has run once, %s proposes the waves.",
+				p.Mirror, problem.Run("waves")).flush()
 		default:
 			_, err = io.WriteString(verbatim(cmd.OutOrStdout()), proposalText(cmd, &p))
 		}
@@ -75,11 +75,12 @@ func printProposals(cmd *cobra.Command, all []switchover.Proposal) (err error) {
 	return err
 }
 
-// proposalText returns YAML that can be pasted at the end of the mirror's entry, as the guides and `lockstep init` indent that.
+// proposalText returns the proposed waves as YAML that can be pasted at the end of the mirror's entry in the configuration file. The
+// indentation matches the files in the guides and the files that `lockstep init` writes.
 func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 	var head, body strings.Builder
 	comment := func(to *strings.Builder, indent, format string, args ...any) {
-		fmt.Fprintf(to, "%s# %s\n", indent, forPerson(cmd, printable(fmt.Sprintf(format, args...)), 0))
+		fmt.Fprintf(to, "%s# %s\n", indent, formatMessage(cmd, printable(fmt.Sprintf(format, args...)), 0))
 	}
 	var moved []string
 	apps := 0
@@ -96,7 +97,7 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 			step = w.Step
 			comment(&body, "  ", "Step %d. Its waves can move in any order.", step)
 		}
-		for _, text := range remarksOn(&w) {
+		for _, text := range waveRemarks(&w) {
 			comment(&body, "  ", "%s", text)
 		}
 		body.WriteString(waveText(w.Wave()))
@@ -122,7 +123,7 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 	return indented.String()
 }
 
-func remarksOn(w *waves.PlannedWave) (all []string) {
+func waveRemarks(w *waves.PlannedWave) (all []string) {
 	if h := w.Holder; h != nil {
 		holder := "application " + problem.Quoted(h.Application)
 		if h.Topic != "" {
@@ -149,7 +150,7 @@ func waveText(w waves.Wave) string {
 	list := func(all []string) string {
 		quoted := make([]string, len(all))
 		for i, x := range all {
-			quoted[i] = printableName(x) // YAML reads Go's escapes between double quotes
+			quoted[i] = printableName(x) // Go's escape sequences are also valid in a double-quoted YAML string.
 			if quoted[i] == x {
 				quoted[i] = "'" + strings.ReplaceAll(x, "'", "''") + "'"
 			}

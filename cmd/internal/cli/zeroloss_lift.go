@@ -13,7 +13,7 @@ import (
 )
 
 func liftCommand() *cobra.Command {
-	var to target
+	var to adminFlags
 	var req keeper.LiftRequest
 	var atLeast time.Duration
 	var asJSON bool
@@ -39,7 +39,7 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 				return err
 			}
 			req.ForMillis = atLeast.Milliseconds()
-			req.By = whoAmI()
+			req.By = userAtHost()
 			var r keeper.LiftReport
 			switch err := c.Post(cmd.Context(), keeper.PathLift, req, &r); {
 			case errors.Is(err, admin.ErrNoRoute):
@@ -50,10 +50,10 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 			case asJSON:
 				return printJSON(cmd.OutOrStdout(), r)
 			}
-			return liftAnswer(cmd, &r, req.End).print()
+			return liftOutput(cmd, &r, req.End).flush()
 		},
 	}
-	to.flags(cmd)
+	to.register(cmd)
 	cmd.Flags().DurationVar(&atLeast, "for", 0, "stay lifted for at least this long, also while the other cluster follows")
 	cmd.Flags().BoolVar(&req.End, "end", false, "end a lift that was given with --for, as soon as the other cluster has caught up")
 	cmd.MarkFlagsMutuallyExclusive("for", "end")
@@ -61,38 +61,38 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	return cmd
 }
 
-func liftAnswer(cmd *cobra.Command, r *keeper.LiftReport, ended bool) *answer {
-	a := newAnswer(cmd, "")
+func liftOutput(cmd *cobra.Command, r *keeper.LiftReport, ended bool) *textOutput {
+	a := newOutput(cmd, "")
 	for _, c := range r.Clusters {
 		switch {
 		case ended && c.Lifted:
-			a.say("Ending: the topics on %s are protected again when %s has caught up. %s says when that is.",
+			a.printf("Ending: the topics on %s are protected again when %s has caught up. %s says when that is.",
 				c.Name, c.Other, problem.Run("status"))
 		case ended:
-			a.say("The hold on %s is not lifted.", c.Name)
+			a.printf("The hold on %s is not lifted.", c.Name)
 		default:
-			sayLifted(a, c)
+			addLifted(a, c)
 		}
 	}
-	a.list(markBad, r.Failed)
+	a.list(iconBad, r.Failed)
 	return a
 }
 
-func sayLifted(a *answer, c keeper.LiftedCluster) {
-	a.say("Lifted: the clients on %s go on without %s. If %[1]s is lost now, it can take acknowledged records along.", c.Name, c.Other)
+func addLifted(a *textOutput, c keeper.LiftedCluster) {
+	a.printf("Lifted: the clients on %s go on without %s. If %[1]s is lost now, it can take acknowledged records along.", c.Name, c.Other)
 	switch {
 	case !c.Until.IsZero():
-		a.say("Protection returns after %s, when %s has caught up. %s brings it back earlier.",
+		a.printf("Protection returns after %s, when %s has caught up. %s brings it back earlier.",
 			utc(c.Until), c.Other, problem.Run("lift --end"))
 	case c.OtherResponds:
-		a.entry(markWarning, a.commands.Sprintf("Cluster %s answers, "+
+		a.entry(iconWarning, a.commands.Sprintf("Cluster %s answers, "+
 			"so the lift ends within seconds for each partition whose copy goes on. Before maintenance, run %s",
 			c.Other, problem.Run("lift --for 2h")))
 	default:
-		a.say("Protection returns by itself when %s has caught up.", c.Other)
+		a.printf("Protection returns by itself when %s has caught up.", c.Other)
 	}
 	if !c.OtherResponds {
-		a.entry(markWarning, keeper.FailoverWarning(sites.Direction{From: c.Name, To: c.Other})+
+		a.entry(iconWarning, keeper.FailoverWarning(sites.Direction{From: c.Name, To: c.Other})+
 			" In that case, take this site out of the clients' address")
 	}
 }

@@ -364,7 +364,7 @@ func (b lagBasis) describe(offsets int64) string {
 	return "the mirror is at most " + amount + " behind, going by where its copying began"
 }
 
-// lagOf returns by how many offsets a partition's copy is behind the source's end, and how exact that number is.
+// formatLag returns by how many offsets a partition's copy is behind the source's end, and how exact that number is.
 func lagOf(p *ledger.Partition, end int64) (offsets int64, _ lagBasis) {
 	if t := p.Tail(); t.Known {
 		return max(end-t.Position, 0), fromOwnCopying
