@@ -138,7 +138,7 @@ func (s *Site) cluster(place string) *world.Cluster {
 func (s *Site) instanceAt(place string) int { return map[string]int{"old": 1, "new": 0}[place] }
 
 // Logged returns an instance's log.
-func (s *Site) Logged(i int) string { return s.Nodes()[i].Logged() }
+func (s *Site) Logged(i int) string { return s.Nodes()[i].ReadLog() }
 
 // Plain returns the address of the listeners that show the destination.
 func (s *Site) Plain() string { return s.Sites[1].Address(world.PlainPort) }

@@ -16,5 +16,5 @@ func TestSimFixed(t *testing.T) {
 	text, err := os.ReadFile("testdata/histories.txt")
 	require.NoError(t, err)
 	s := simulation(t)
-	s.Run(t, s.Parsed(t, strings.Split(strings.TrimSpace(string(text)), "\n")...))
+	s.Run(t, s.MustParse(t, strings.Split(strings.TrimSpace(string(text)), "\n")...))
 }

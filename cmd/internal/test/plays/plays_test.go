@@ -34,7 +34,7 @@ func estates(t *testing.T) plot.Series {
 
 func TestSim(t *testing.T) {
 	s := simulation(t)
-	s.Run(t, s.Parsed(t,
+	s.Run(t, s.MustParse(t,
 		"peer pair brokers: crash old 1; switch; kill front-2; wait 2000; switch",
 		"peer: mute old new; wait 500; lose; late; switch",
 	))
@@ -43,12 +43,12 @@ func TestSim(t *testing.T) {
 func TestTwin(t *testing.T) {
 	s := twin.InWorld(t, cli.Execute, twin.Options{Length: 14})
 	s.Shrink = 0
-	s.Run(t, s.Seeded(1, 4))
+	s.Run(t, s.FromSeeds(1, 4))
 }
 
 func TestEstates(t *testing.T) {
 	s := estates(t)
-	s.Run(t, s.Seeded(0, 2))
+	s.Run(t, s.FromSeeds(0, 2))
 }
 
 func TestAHistoryReplaysPacketForPacket(t *testing.T) {
@@ -63,11 +63,11 @@ func TestAHistoryReplaysPacketForPacket(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := x.series(t)
-			both := plot.Scheduled(s.Parsed(t, x.history), 2)
-			first := s.Once(t, both[0])
+			both := plot.WithSchedules(s.MustParse(t, x.history), 2)
+			first := s.PlayOne(t, both[0])
 			require.Nil(t, first.Fault)
-			require.Equal(t, first.Trace, s.Once(t, both[0]).Trace)
-			require.NotEqual(t, first.Trace, s.Once(t, both[1]).Trace, "another schedule")
+			require.Equal(t, first.Trace, s.PlayOne(t, both[0]).Trace)
+			require.NotEqual(t, first.Trace, s.PlayOne(t, both[1]).Trace, "another schedule")
 		})
 	}
 }

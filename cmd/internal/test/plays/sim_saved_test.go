@@ -6,24 +6,24 @@ import "testing"
 
 func TestSimFound(t *testing.T) {
 	s := simulation(t)
-	s.Run(t, s.Parsed(t, found()...))
+	s.Run(t, s.MustParse(t, found()...))
 }
 
 func TestSimAfterTheDecision(t *testing.T) {
 	s := simulation(t)
-	s.Run(t, s.Parsed(t, afterTheDecision()...))
+	s.Run(t, s.MustParse(t, afterTheDecision()...))
 }
 
 // The way back has its own paths: through a mirror's handlers at two sites, and by orders to a peer's instances.
 func TestSimPastTheFront(t *testing.T) {
 	s := simulation(t)
-	s.Run(t, s.Parsed(t, "sites peer: switch; meddle pointed write offsets 2000", "peer pair: switch; meddle held grow none 0"))
+	s.Run(t, s.MustParse(t, "sites peer: switch; meddle pointed write offsets 2000", "peer pair: switch; meddle held grow none 0"))
 }
 
 // The pipelines get the time to commit. Then their output is paused, so that they must write it again (W46).
 func TestSimPipelines(t *testing.T) {
 	s := simulation(t)
-	s.Run(t, s.Parsed(t,
+	s.Run(t, s.MustParse(t,
 		"sites peer pipes: wait 15000; pause output; wait 5000; lose",
 		"sites peer pair pipes: wait 15000; pause output; wait 5000; sever; wait 3000; mend; switch",
 		"sites peer waves kip848 pipes: wait 15000; switch; pause output; wait 5000; lose",
@@ -32,7 +32,7 @@ func TestSimPipelines(t *testing.T) {
 
 func TestSimWithZeroLoss(t *testing.T) {
 	s := simulation(t)
-	s.Run(t, s.Parsed(t, withZeroLoss()...))
+	s.Run(t, s.MustParse(t, withZeroLoss()...))
 }
 
 // Each of these histories has found a fault. They are kept as text, because a seed changes its meaning with the generator.

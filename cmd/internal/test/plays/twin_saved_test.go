@@ -10,12 +10,12 @@ import (
 
 func TestHistoriesThatFoundFaults(t *testing.T) {
 	s := twins(t)
-	s.Run(t, s.Parsed(t, savedTwinHistories()...))
+	s.Run(t, s.MustParse(t, savedTwinHistories()...))
 }
 
 func TestThoseFaultsAreMended(t *testing.T) {
 	s := twins(t)
-	s.Run(t, s.Parsed(t, faultsOfARelease()...))
+	s.Run(t, s.MustParse(t, faultsOfARelease()...))
 }
 
 func faultsOfARelease() (histories []string) {

@@ -9,11 +9,12 @@ import (
 	"net/http"
 )
 
-// ErrNotFound is the error of [Get] for the status 404.
+// ErrNotFound is the error that [Get] returns for the HTTP status 404.
 var ErrNotFound = errors.New("not found")
 
-// Get asks an admin API without Lockstep's own client, and decodes the answer unless that is nil.
-func Get(ctx context.Context, web *http.Client, url string, answer any) error {
+// Get sends a GET request to an admin API, without using Lockstep's own client. It decodes the JSON response into result, unless result is
+// nil.
+func Get(ctx context.Context, web *http.Client, url string, result any) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
@@ -31,8 +32,8 @@ func Get(ctx context.Context, web *http.Client, url string, answer any) error {
 		return fmt.Errorf("%w: %s", ErrNotFound, body)
 	case resp.StatusCode != http.StatusOK:
 		return fmt.Errorf("%s answers %d: %s", url, resp.StatusCode, body)
-	case answer == nil:
+	case result == nil:
 		return nil
 	}
-	return json.Unmarshal(body, answer)
+	return json.Unmarshal(body, result)
 }

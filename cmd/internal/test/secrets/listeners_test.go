@@ -91,7 +91,7 @@ func clientCA(t *testing.T, stated []time.Duration) {
 		at(closes)
 		require.True(r, over(polled), "a request that the broker keeps must not keep the connection")
 		require.NoError(r, r.ask(control))
-		require.Contains(r, r.node.Logged(), "reason=certificate_removed")
+		require.Contains(r, r.node.ReadLog(), "reason=certificate_removed")
 	})
 }
 

@@ -64,9 +64,9 @@ func ownPassword(t *testing.T, stated []time.Duration) {
 		require.False(r, r.copied(3*time.Minute), "the play needs refused logins")
 		r.write("password", "third")
 		time.Sleep(stated[0])
-		logged := len(r.node.Logged())
+		logged := len(r.node.ReadLog())
 		r.copies()
-		require.NotContains(r, r.node.Logged()[logged:], "the last login was not accepted")
+		require.NotContains(r, r.node.ReadLog()[logged:], "the last login was not accepted")
 	})
 }
 

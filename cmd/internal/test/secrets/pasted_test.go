@@ -145,7 +145,7 @@ func (r *rig) failedStart() string {
 		err = i.AwaitReady(time.Second)
 		require.False(r, i.Alive())
 	}
-	return err.Error() + r.node.Logged()
+	return err.Error() + r.node.ReadLog()
 }
 
 func TestAPastedSecretIsInNoMessage(t *testing.T) {
@@ -204,7 +204,7 @@ func TestAPastedSecretLeavesNoRunningInstance(t *testing.T) {
 		for _, path := range []string{"/v1/status", "/v1/verdict", "/v1/instances", "/metrics", "/readyz"} {
 			said += r.get(path)
 		}
-		require.NotContains(r, said+stored+r.node.Logged(), canary)
+		require.NotContains(r, said+stored+r.node.ReadLog(), canary)
 	})
 }
 

@@ -275,6 +275,6 @@ func (r *rig) lockstep(line string) string {
 func (r *rig) reports(cause, flags string) {
 	r.Helper()
 	time.Sleep(timesIn(after(r.T.T, "## If a file is unusable"))[0])
-	require.Contains(r, r.node.Logged(), cause)
+	require.Contains(r, r.node.ReadLog(), cause)
 	require.Contains(r, r.lockstep("status "+flags), cause)
 }

@@ -12,47 +12,50 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// This file holds Lockstep to its word: advice works, a switch that is ready succeeds, and under a green verdict clients can write.
+// This file checks that what Lockstep tells the operator is true: suggested commands work, a switch that is called ready succeeds, and
+// clients can write while the verdict is green.
 
 const (
-	// staleAdvice is how long a verdict may go on naming a trouble that has ended by itself.
+	// staleAdvice is how long a verdict may still report a problem that has gone away by itself.
 	staleAdvice = 5 * time.Second
-	// slowAdvice is how long a command may take to have its effect.
+	// slowAdvice is how long a suggested command may take to fix its problem.
 	slowAdvice = time.Minute
 )
 
-// tried is a command that the operator has run.
-type tried struct {
+// triedCommand holds the time and the output of a command that the simulated operator has run on Lockstep's advice.
+type triedCommand struct {
 	at  time.Time
-	out output
+	out commandOutput
 }
 
-// advice has the commands that the operator has tried since the faults ended.
-type advice map[string]tried
+// triedCommands maps each suggested command that the simulated operator has run since the faults ended to its result. It keeps the operator
+// from running a command twice.
+type triedCommands map[string]triedCommand
 
-// follow runs the next command that the complaints suggest, at once and only once. One that fails is a fault, unless its trouble
-// has just ended.
-func (r *run) follow(ctx context.Context, before advice, complaints []complaint) error {
-	for _, c := range complaints {
-		if strings.Contains(c.text, "end its members") { // that comes first, and here they end with their sessions
+// followAdvice runs the first command that the blockers suggest and that has not been run yet. A command that fails makes the history fail,
+// unless the command's problem goes away within staleAdvice.
+func (r *run) followAdvice(ctx context.Context, before triedCommands, blockers []blocker) error {
+	for _, c := range blockers {
+		if strings.Contains(c.text, "end its members") { // The members must end first, and in the simulation their sessions expire.
 			continue
 		}
-		for _, line := range c.cures() {
+		for _, line := range c.remedyCommands() {
 			key := line
 			if !r.Has("sites") {
 				key += " at " + c.at.name
 			}
 			switch t, again := before[key]; {
 			case !again:
-				r.Note("%s", c.text)
+				r.Logf("%s", c.text)
 				out := r.operate(ctx, c.at.instances[0], line)
-				before[key] = (tried{time.Now(), out})
+				before[key] = (triedCommand{time.Now(), out})
 				if out.code == 2 {
 					return plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out)
 				}
 				return nil
 			case strings.Contains(t.out.stderr, "has not answered since this instance started"):
-				// Another instance has given the advice, and this one says to run the command again. The caller's limit ends that.
+				// Another instance gave the advice. This instance has only just started, and says to run the command again. The caller's
+				// timeout limits the retries.
 				r.Count(plot.Excuses, "advice is run at an instance that has only just started", 1)
 				delete(before, key)
 			case t.out.code != 0 && time.Since(t.at) > staleAdvice:
@@ -65,9 +68,9 @@ func (r *run) follow(ctx context.Context, before advice, complaints []complaint)
 	return nil
 }
 
-// switchAsPromised runs a switch that the check has just called ready. Only a transaction can keep that from succeeding: one that its
-// client keeps open on purpose, or has left behind in a fault. The operator then waits for it.
-func (r *run) switchAsPromised(ctx context.Context, at *instance, line string) error {
+// switchWhenReady runs a switch that the check has just called ready, and expects it to succeed. The only accepted obstacle is an open
+// transaction that a client keeps open on purpose, or has abandoned during a fault. In that case, switchWhenReady retries.
+func (r *run) switchWhenReady(ctx context.Context, at *instance, line string) error {
 	return plot.Poll(ctx, time.Second, func() error {
 		began := time.Now()
 		rep := r.trySwitch(ctx, at, line)
@@ -80,16 +83,17 @@ func (r *run) switchAsPromised(ctx context.Context, at *instance, line string) e
 			return nil
 		}
 		err := plot.Faultf("a switch that was ready is "+rep.Outcome, "%s", rep.Why)
-		if !r.waitedForAClient(began, rep) {
+		if !r.excuseOpenTxn(began, rep) {
 			return plot.Final(err)
 		}
 		return err
 	})
 }
 
-// waitedForAClient reports whether such a transaction explains why a switch was given up, and counts that.
-func (r *run) waitedForAClient(began time.Time, rep report) bool {
-	open := r.weather.since(began, causedBy(keptOpen)) || r.weather.since(began.Add(-transactionTimeout), anyFault)
+// excuseOpenTxn reports whether a switch was given up because of a transaction that a client kept open on purpose or abandoned during a
+// fault. If so, it counts the excuse.
+func (r *run) excuseOpenTxn(began time.Time, rep switchReport) bool {
+	open := r.disturbances.anySince(began, causedBy(keptOpen)) || r.disturbances.anySince(began.Add(-transactionTimeout), anyFault)
 	if !open || !strings.Contains(rep.Why, "did not end within") {
 		return false
 	}
@@ -97,24 +101,25 @@ func (r *run) waitedForAClient(began time.Time, rep report) bool {
 	return true
 }
 
-// rest is the step settle. Where other steps settle first, they act the moment that Lockstep calls itself ready.
-func (r *run) rest(ctx context.Context, s plot.Step) error {
+// settleAndCheck carries out the step "settle": it calls settle, and then checks that all partitions accept writes. Other steps call settle
+// without this check, so that they act as soon as Lockstep reports that it is ready.
+func (r *run) settleAndCheck(ctx context.Context, s plot.Step) error {
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	return r.writable(ctx)
+	return r.checkWritable(ctx)
 }
 
-// writable checks that every partition takes a record. The verdict is green, and nothing is broken.
-func (r *run) writable(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, recovery)
+// checkWritable checks that every partition accepts a record. Call it when the verdict is green and no fault is in force.
+func (r *run) checkWritable(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, recoveryTime)
 	defer cancel()
 	for topic, writer := range map[string]string{eventsTopic: "producer", ordersTopic: "new-protocol", outputTopic: applicationGroup} {
-		cl := r.crowd.client(writer)
+		cl := r.workload.client(writer)
 		stop := context.AfterFunc(ctx, cl.Close)
 		var records []*kgo.Record
 		for p := range int32(partitions) {
-			records = append(records, r.journal.send(topic, p, fmt.Sprintf("probe-%s-%d-%d", topic, p, time.Now().UnixMicro())))
+			records = append(records, r.observed.newRecord(topic, p, fmt.Sprintf("probe-%s-%d-%d", topic, p, time.Now().UnixMicro())))
 		}
 		err := cl.ProduceSync(ctx, records...).FirstErr()
 		if stop() {
@@ -123,7 +128,7 @@ func (r *run) writable(ctx context.Context) error {
 		if err != nil {
 			return plot.Faultf("nobody can write a topic although the verdict is green", "%s: %v", topic, err)
 		}
-		r.journal.tell(acknowledged, records...)
+		r.observed.setOutcome(acknowledged, records...)
 	}
 	return nil
 }

@@ -16,47 +16,48 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// logs has the value of each record that a new reader gets at an address.
-type logs map[place]string
+// topicContents maps each topic, partition and offset to the value of the record that a new consumer reads there.
+type topicContents map[location]string
 
-// readAll reads the topics up to their ends, which must not move.
-func (r *run) readAll(ctx context.Context, address string) (logs, error) {
-	cl := r.crowd.client("auditor", kgo.SeedBrokers(address), kgo.ConsumeTopics(topics()...), kgo.FetchMaxWait(time.Second))
+// readAll reads all test topics from address, up to their ends. No producer may write meanwhile.
+func (r *run) readAll(ctx context.Context, address string) (topicContents, error) {
+	cl := r.workload.client("auditor", kgo.SeedBrokers(address), kgo.ConsumeTopics(topics()...), kgo.FetchMaxWait(time.Second))
 	defer cl.Close()
 	if _, err := kadm.NewClient(cl).ListEndOffsets(ctx, topics()...); err != nil {
 		return nil, plot.Faultf("the topics can't be read", "at %s: %v", address, err)
 	}
-	all := logs{}
-	for quiet := false; !quiet; {
+	all := topicContents{}
+	for idle := false; !idle; {
 		brief, cancel := context.WithTimeout(ctx, 2*time.Second)
 		fetches := cl.PollFetches(brief)
-		quiet = brief.Err() != nil
+		idle = brief.Err() != nil
 		cancel()
-		if err := fetches.Err(); err != nil && !quiet {
+		if err := fetches.Err(); err != nil && !idle {
 			return nil, plot.Faultf("the topics can't be read", "at %s: %v", address, err)
 		}
 		for record := range fetches.RecordsAll() {
-			all[placeOf(record)] = string(record.Value)
+			all[locationOf(record)] = string(record.Value)
 		}
 	}
 	return all, nil
 }
 
-// audit lets the clients finish, and holds what they were told against what can be read.
+// audit is the final check of a history. It waits for the producers to finish, and compares what the clients have observed with what can be
+// read from the topics.
 func (r *run) audit(ctx context.Context, _ plot.Step) error {
 	done := make(chan struct{})
-	go func() { r.crowd.producers.Wait(); close(done) }()
+	go func() { r.workload.producers.Wait(); close(done) }()
 	select {
 	case <-done:
 	case <-ctx.Done():
-		return plot.Faultf("a producer never finishes", "it still waits %v after the faults", patience)
+		return plot.Faultf("a producer never finishes", "it still waits %v after the faults", stepTimeout)
 	}
-	if err := r.writable(ctx); err != nil {
+	if err := r.checkWritable(ctx); err != nil {
 		return err
 	}
 	r.restartAfterRebuild(ctx)
 	backoff.Sleep(ctx, time.Second)
-	// Consumers may need a session timeout to get going again. A record that is lost stays so, but asking again is cheap.
+	// Consumers may need a session timeout to resume, so the checks are retried. Retrying can't bring back a lost record, but it is cheap.
 	var excuses map[string]int
 	err := plot.Poll(ctx, time.Minute, func() error {
 		shown, err := r.readAll(ctx, r.new.address+":"+frontPort)
@@ -70,13 +71,13 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 				return err
 			}
 		}
-		r.journal.mu.Lock()
-		err = a.records()
-		if err == nil { // the other rules count on a write for each record
-			err = cmp.Or(a.promises(), a.transactions(), a.writes(), a.deliveries(),
-				a.repeats(), a.shares(), a.outputs(), a.pipelines(), a.offsets())
+		r.observed.mu.Lock()
+		err = a.checkRecords()
+		if err == nil { // the other checks assume that each record in the topics has a known write
+			err = cmp.Or(a.checkZeroLoss(), a.checkTransactions(), a.checkWrites(), a.checkDeliveries(),
+				a.checkRepeats(), a.checkShares(), a.checkOutputs(), a.checkPipelines(), a.checkOffsets())
 		}
-		r.journal.mu.Unlock()
+		r.observed.mu.Unlock()
 		excuses = a.excuses
 		if err != nil {
 			return err
@@ -89,17 +90,18 @@ func (r *run) audit(ctx context.Context, _ plot.Step) error {
 	return err
 }
 
-// auditCopy checks that the cluster that follows has the same records at the same offsets, and after a detach the brokers.
-func (r *run) auditCopy(ctx context.Context, shown logs) error {
+// auditCopy checks that the destination has the same records at the same offsets as shown. After a detach, it checks the brokers of the new
+// cluster instead.
+func (r *run) auditCopy(ctx context.Context, shown topicContents) error {
 	r.Count(plot.Events, "a record is audited", len(shown))
 	follower := r.other(r.inUse())
-	if r.Has("sites") { // no listener shows it
+	if r.Has("sites") { // no listener serves the destination's copy
 		if out := r.shell(ctx, follower.instances[0], "lockstep verify --caught-up"); out.code != 0 {
 			return plot.Faultf("the copy differs", "%v", out)
 		}
 		return nil
 	}
-	address, f := follower.address+":"+proxyPort, findings{kind: "the copy differs"}
+	address, f := follower.address+":"+proxyPort, violations{kind: "the copy differs"}
 	if r.detached && !r.shifted {
 		address, f.kind = r.new.cluster.Addr(0), "the brokers differ after a detach"
 	} else if len(follower.instances) == 0 {
@@ -109,9 +111,9 @@ func (r *run) auditCopy(ctx context.Context, shown logs) error {
 	if err != nil {
 		return err
 	}
-	for _, both := range []logs{shown, copied} {
+	for _, both := range []topicContents{shown, copied} {
 		for at := range both {
-			// Topics with transactions keep only the offsets after the detach.
+			// Topics with transactions have equal offsets only for records written after the detach, so they are not compared.
 			if shown[at] != copied[at] && (!r.detached || at.topic == eventsTopic) {
 				f.add("%v is %q at the front, and %q in the copy", at, shown[at], copied[at])
 			}
@@ -120,15 +122,17 @@ func (r *run) auditCopy(ctx context.Context, shown logs) error {
 	return f.err()
 }
 
-// findings collects the cases of one kind of fault.
-type findings struct {
+// violations collects all cases in which one rule of the simulation was broken, to report them as a single error.
+type violations struct {
 	kind  string
 	lines []string
 }
 
-func (f *findings) add(format string, a ...any) { f.lines = append(f.lines, fmt.Sprintf(format, a...)) }
+func (f *violations) add(format string, a ...any) {
+	f.lines = append(f.lines, fmt.Sprintf(format, a...))
+}
 
-func (f *findings) err() error {
+func (f *violations) err() error {
 	if len(f.lines) == 0 {
 		return nil
 	}
@@ -137,145 +141,153 @@ func (f *findings) err() error {
 	return plot.Faultf(f.kind, "%d cases, such as:\n%s", len(f.lines), strings.Join(f.lines[:min(len(f.lines), 8)], "\n"))
 }
 
-// auditor has the rules. The journal's lock is held while it works.
+// auditor checks the rules at the end of a simulation run, by comparing the topics' contents with what the clients have observed. The
+// caller holds the lock of the observations during the checks.
 type auditor struct {
 	*run
-	shown     logs
-	atBrokers logs               // after a detach
-	places    map[string][]place // by value
-	kept      map[*loss]map[place]kept
+	// shown holds the records that a consumer reads through the front.
+	shown     topicContents
+	atBrokers topicContents         // what the brokers themselves serve; set only after a detach
+	locations map[string][]location // where each value occurs in shown
+	survivors map[*loss]map[location]survivors
 	excuses   map[string]int
 }
 
-func (r *run) newAuditor(shown logs) *auditor {
-	a := &auditor{run: r, shown: shown, places: map[string][]place{}, kept: map[*loss]map[place]kept{}, excuses: map[string]int{}}
+func (r *run) newAuditor(shown topicContents) *auditor {
+	a := &auditor{run: r, shown: shown, locations: map[string][]location{}, survivors: map[*loss]map[location]survivors{}, excuses: map[string]int{}}
 	for at, value := range shown {
-		a.places[value] = append(a.places[value], at)
+		a.locations[value] = append(a.locations[value], at)
 	}
 	return a
 }
 
-// records checks that each record was sent, was not aborted, and is there once.
-func (a *auditor) records() error {
-	invented := findings{kind: "a record is invented"}
-	shown := findings{kind: "an aborted record shows"}
-	twice := findings{kind: "a record is there twice"}
-	for value, places := range a.places {
-		switch w := a.journal.writes[value]; {
+// checkRecords checks that each record in the topics was sent by a client, was not aborted, and occurs only once.
+func (a *auditor) checkRecords() error {
+	invented := violations{kind: "a record is invented"}
+	shown := violations{kind: "an aborted record shows"}
+	twice := violations{kind: "a record is there twice"}
+	for value, locations := range a.locations {
+		switch w := a.observed.writes[value]; {
 		case w == nil:
-			invented.add("%q at %v", value, places)
-		case w.fate == aborted:
-			shown.add("%v is at %v", w, places)
-		case len(places) == 2 && a.retryForgotten(w):
+			invented.add("%q at %v", value, locations)
+		case w.outcome == aborted:
+			shown.add("%v is at %v", w, locations)
+		case len(locations) == 2 && a.mayBeDoubledRetry(w):
 			a.excuses["a retry is doubled, because an instance was killed just before a failover"]++
-		case len(places) > 1:
-			twice.add("%v is at %v (exported: %t)", w, places, a.exported[value])
+		case len(locations) > 1:
+			twice.add("%v is at %v (exported: %t)", w, locations, a.exported[value])
 		}
 	}
 	return cmp.Or(invented.err(), shown.err(), twice.err())
 }
 
-// retryForgotten reports whether a record was under way when a source was lost, shortly after an instance was killed
-// that may have been the only one to know its batch. docs/how-to/two-parts.md names this limit, which zero_loss removes.
-func (a *auditor) retryForgotten(w *write) bool {
+// mayBeDoubledRetry reports whether w was in flight when a source was lost, shortly after an instance was killed. That instance may have
+// been the only one that knew the record's batch, so the producer's retry can't be recognised as a duplicate. docs/how-to/two-parts.md
+// documents this limit, which zero_loss removes.
+func (a *auditor) mayBeDoubledRetry(w *write) bool {
 	// zero_loss covers the events if the history has the setting "zero", and the pipelines' output only if it also has "txn".
 	unprotected := w.topic == eventsTopic && !a.Has("zero")
 	if !unprotected {
-		unprotected = ofPipeline(w.value) && !a.Has("txn")
+		unprotected = isPipelineOutput(w.value) && !a.Has("txn")
 	}
 	return unprotected && slices.ContainsFunc(a.losses, func(l *loss) bool {
 		justBefore := func(killed time.Time) bool {
 			return killed.Before(l.began) && l.began.Sub(killed) < 10*time.Second
 		}
-		return w.sent.Before(l.began.Add(time.Second)) && w.told.After(l.began) && slices.ContainsFunc(a.kills, justBefore)
+		return w.sent.Before(l.began.Add(time.Second)) && w.outcomeAt.After(l.began) && slices.ContainsFunc(a.kills, justBefore)
 	})
 }
 
-// writes checks that each acknowledged record is at its offset. Only within a loss that was named, it may have come
-// back from an export instead, or have gone with the disks.
-func (a *auditor) writes() error {
-	lost := findings{kind: "an acknowledged record is lost"}
-	moved := findings{kind: "an acknowledged record has another offset"}
-	beyond := findings{kind: "more is lost than verdict and report say"}
-	for value, w := range a.journal.writes {
-		if w.fate != acknowledged || a.shown[w.place] == value {
+// checkWrites checks that each acknowledged record is at its offset. The exception is a record within a loss of which Lockstep had warned:
+// it may have been restored from an export, or have been wiped with the lost cluster's disks.
+func (a *auditor) checkWrites() error {
+	lost := violations{kind: "an acknowledged record is lost"}
+	moved := violations{kind: "an acknowledged record has another offset"}
+	beyond := violations{kind: "more is lost than verdict and report say"}
+	for value, w := range a.observed.writes {
+		if w.outcome != acknowledged || a.shown[w.location] == value {
 			continue
 		}
-		losses := a.takenBy(w.place, w.told)
-		switch there := len(a.places[value]) > 0; {
-		case there && a.exported[value] && slices.Contains(a.strays, value):
+		losses := a.lossesExplaining(w.location, w.outcomeAt)
+		switch there := len(a.locations[value]) > 0; {
+		case there && a.exported[value] && slices.Contains(a.acceptedProbes, value):
 			a.excuses["a write past the front has come back from an export"]++
 		case len(losses) == 0 && a.exported[value]:
-			beyond.add("%v; %s", w, a.said())
+			beyond.add("%v; %s", w, a.describeLosses())
 		case there && !a.exported[value]:
-			moved.add("%v is at %v", w, a.places[value])
+			moved.add("%v is at %v", w, a.locations[value])
 		case there:
 			a.excuses["a record of a lost source has come back from an export"]++
-		case slices.ContainsFunc(losses, func(l *loss) bool { return l.disks[value] }):
+		case slices.ContainsFunc(losses, func(l *loss) bool { return l.wipedValues[value] }):
 			a.excuses["a record within the named loss has gone with the disks"]++
 		default:
-			lost.add("%v (exported: %t); %s", w, a.exported[value], a.said())
+			lost.add("%v (exported: %t); %s", w, a.exported[value], a.describeLosses())
 		}
 	}
 	return cmp.Or(lost.err(), moved.err(), beyond.err())
 }
 
-func (a *auditor) said() (text string) {
+func (a *auditor) describeLosses() (text string) {
 	for _, l := range a.losses {
-		text += fmt.Sprintf("a loss since %s: %s ", clock(l.since), l.said)
+		text += fmt.Sprintf("a loss since %s: %s ", formatTime(l.safeUntil), l.statements)
 	}
 	return cmp.Or(text, "no source was lost")
 }
 
-// deliveries checks that the group has got every record, and none that the logs lack, but for those of a lost source.
-func (a *auditor) deliveries() error {
-	wrong := findings{kind: "a consumer gets a record that the log lacks"}
-	skipped := findings{kind: "a group skips a record"}
+// checkDeliveries checks that the consumer group has received every record in the topics. It also checks that the group has received no
+// other records, except records that were lost with a source.
+func (a *auditor) checkDeliveries() error {
+	wrong := violations{kind: "a consumer gets a record that the log lacks"}
+	skipped := violations{kind: "a group skips a record"}
 	missing := maps.Clone(a.shown)
-	for _, d := range a.journal.deliveries {
-		switch w := a.journal.writes[d.value]; {
-		case a.shown[d.place] == d.value:
-			delete(missing, d.place)
-		case a.atBrokers[d.place] == d.value && len(a.places[d.value]) > 0 && len(a.weather.between(w.sent, d.at, causedBy("detach"))) > 0:
-			delete(missing, a.places[d.value][0])
+	for _, d := range a.observed.deliveries {
+		switch w := a.observed.writes[d.value]; {
+		case a.shown[d.location] == d.value:
+			delete(missing, d.location)
+		case a.atBrokers[d.location] == d.value && len(a.locations[d.value]) > 0 && len(a.disturbances.between(w.sent, d.at, causedBy("detach"))) > 0:
+			delete(missing, a.locations[d.value][0])
 			a.excuses["after a detach, a group has read an old record at the brokers' offset"]++
 		case a.readBeforeLoss(d, d.at):
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
-			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v", clock(d.at), d.value, d.place, a.shown[d.place], w)
+			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v", formatTime(d.at), d.value, d.location, a.shown[d.location], w)
 		}
 	}
 	for at, value := range missing {
-		skipped.add("%v at %v", a.journal.writes[value], at)
+		skipped.add("%v at %v", a.observed.writes[value], at)
 	}
 	return cmp.Or(wrong.err(), skipped.err())
 }
 
-// inPlace reports whether a record that the log has did not get there from an export.
-func (a *auditor) inPlace(w *write) bool { return !a.exported[w.value] || a.shown[w.place] == w.value }
+// survived reports whether w, which the log contains, is there without the help of an export and import.
+func (a *auditor) survived(w *write) bool {
+	return !a.exported[w.value] || a.shown[w.location] == w.value
+}
 
-// outputs checks that the application has written one record for each event. Each loss may add one to an event that it had to read again.
-func (a *auditor) outputs() error {
-	skipped := findings{kind: "the application skips an input"}
-	repeated := findings{kind: "the application repeats an output"}
+// checkOutputs checks that the application has written one output for each event. Each lost source may cause one more output for an event
+// that the application had to read again.
+func (a *auditor) checkOutputs() error {
+	skipped := violations{kind: "the application skips an input"}
+	repeated := violations{kind: "the application repeats an output"}
 	outputs := map[string][]*write{}
 	for at, value := range a.shown {
 		input, _, _ := strings.Cut(value, "/")
 		if at.topic == outputTopic {
-			outputs[input] = append(outputs[input], a.journal.writes[value])
+			outputs[input] = append(outputs[input], a.observed.writes[value])
 		}
 	}
 	for at, value := range a.shown {
 		slices.SortFunc(outputs[value], func(x, y *write) int { return x.sent.Compare(y.sent) })
 		switch n := len(outputs[value]); {
 		case at.topic != eventsTopic:
-		case !slices.ContainsFunc(outputs[value], a.inPlace): // an export is no remedy, because the disks might have gone (R9)
-			skipped.add("%v at %v", a.journal.writes[value], at)
+		case !slices.ContainsFunc(outputs[value], a.survived):
+			// An output from an export doesn't count, because the lost disks might have been wiped (R9).
+			skipped.add("%v at %v", a.observed.writes[value], at)
 		case n == 1:
 		case a.repeatsExplained(at, outputs[value]):
 			a.excuses["the application has repeated an output after a lost source"]++
 		default:
-			repeated.add("%v has the outputs %v", a.journal.writes[value], outputs[value])
+			repeated.add("%v has the outputs %v", a.observed.writes[value], outputs[value])
 		}
 	}
 	return cmp.Or(skipped.err(), repeated.err())

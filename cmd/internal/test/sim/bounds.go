@@ -14,11 +14,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
-// This file holds each bound that a verdict shows against the clusters' disks, whatever the verdict's state. What one cluster
-// acknowledged before the bound must be on the other one too, in whichever direction it is copied.
+// This file checks each bound on the loss that a verdict shows against the clusters' disks, whatever the verdict's state. A record that one
+// cluster acknowledged before the bound must also be on the other cluster, in whichever direction it is mirrored.
 
-// figures are the bounds of a verdict, or of one of its mirrors and waves.
-type figures struct {
+// verdictBounds holds the two upper bounds that a verdict gives, in seconds: how much data a failover would lose, and how far consumer
+// groups would go back. A verdict has them overall, and for each mirror and wave.
+type verdictBounds struct {
 	LossSeconds       float64 `json:"loss_seconds"`
 	GroupsBackSeconds float64 `json:"groups_back_seconds"`
 }
@@ -27,63 +28,66 @@ func (v verdict) ago(seconds float64) time.Time {
 	return v.At.Add(-time.Duration(seconds * float64(time.Second)))
 }
 
-// truth is what the judge of bounds remembers. Whoever has its turn may use it.
-type truth struct {
+// boundsChecker holds the state with which the simulation checks a verdict's bounds on data loss against the clusters' disks. The embedded
+// Turn is the lock for all fields.
+type boundsChecker struct {
 	turn.Lock
-	taken   int     // so many of the journal's acknowledgements are in open, or done with
-	open    []write // not seen on both clusters yet
-	disks   map[diskLog]*disk
-	counted map[string]time.Time // when a bound first counted on a record that the copy lacked, by value
-	givenUp []*givenUp
-	emptied *site // it has come back empty under its clients, and is the source
-	commits []commits
+	acksLoaded  int     // how many of the acknowledged writes have been added to unconfirmed so far
+	unconfirmed []write // acknowledged writes that have not been found on both clusters yet
+	disks       map[diskKey]*diskContents
+	firstMissed map[string]time.Time // by value: when a bound first covered a record that the copy didn't have
+	abandoned   []*abandonedCluster
+	emptied     *site // the source, if it has come back empty while the clients still use it
+	commits     []commitSnapshot
 }
 
-// diskLog is a partition of one cluster.
-type diskLog struct {
+// diskKey identifies one partition on one of the two clusters. It is the key under which the partition's contents are cached.
+type diskKey struct {
 	at *site
-	place
+	location
 }
 
-// disk has the values that were read from a partition, up to the brokers' offset next.
-type disk struct {
+// diskContents caches the record values that have been read from one partition's disk, up to the broker's offset next.
+type diskContents struct {
 	values        map[string]bool
 	next          int64
-	transactional bool // some of them were written in a transaction
+	transactional bool // some of the records were written in a transaction
 }
 
-// givenUp is a cluster that the clients have left without its last records. until is zero while it may take more.
-type givenUp struct {
+// abandonedCluster is a cluster from which the clients failed over before its last records were copied. until is the time from which it
+// accepted no more writes, and is zero before then.
+type abandonedCluster struct {
 	at    *site
 	until time.Time
 }
 
-// commits are the application's offsets on the cluster that was further at a time.
-type commits struct {
+// commitSnapshot holds the test application's committed offsets at one time: for each partition, the higher of the two clusters' offsets.
+// It is used to check the verdict's bound on how far groups would go back.
+type commitSnapshot struct {
 	at      time.Time
 	offsets [partitions]int64
 }
 
-// change runs f with the turn.
-func (t *truth) change(ctx context.Context, f func()) {
+// withLock runs f while it holds the checker's lock.
+func (t *boundsChecker) withLock(ctx context.Context, f func()) {
 	if t.Acquire(context.WithoutCancel(ctx)) == nil {
 		defer t.Release()
 		f()
 	}
 }
 
-// giveUp notes that a failover leaves a cluster's last records behind.
-func (t *truth) giveUp(ctx context.Context, lost *site) {
-	t.change(ctx, func() {
-		t.givenUp = append(t.givenUp, &givenUp{at: lost})
+// markAbandoned remembers that a failover leaves the last records of the lost site behind.
+func (t *boundsChecker) markAbandoned(ctx context.Context, lost *site) {
+	t.withLock(ctx, func() {
+		t.abandoned = append(t.abandoned, &abandonedCluster{at: lost})
 		t.commits = nil
 	})
 }
 
-// salvaged notes that the cluster which was given up takes no more writes.
-func (t *truth) salvaged(ctx context.Context) {
-	t.change(ctx, func() {
-		for _, g := range t.givenUp {
+// markSalvaged remembers that the abandoned clusters accept no more writes.
+func (t *boundsChecker) markSalvaged(ctx context.Context) {
+	t.withLock(ctx, func() {
+		for _, g := range t.abandoned {
 			if g.until.IsZero() {
 				g.until = time.Now()
 			}
@@ -91,52 +95,53 @@ func (t *truth) salvaged(ctx context.Context) {
 	})
 }
 
-// wipe empties a cluster. All records have to get there again.
-func (t *truth) wipe(ctx context.Context, s *site) {
-	t.change(ctx, func() {
+// wipe empties the cluster of s, and resets the checker, because all records must be copied to that cluster again.
+func (t *boundsChecker) wipe(ctx context.Context, s *site) {
+	t.withLock(ctx, func() {
 		s.cluster.Wipe()
-		t.taken = 0
-		t.open = nil
+		t.acksLoaded = 0
+		t.unconfirmed = nil
 		t.commits = nil
 		clear(t.disks)
-		clear(t.counted)
+		clear(t.firstMissed)
 	})
 }
 
-// has reports whether a cluster has a record.
-func (t *truth) has(at *site, w write) bool {
+// has reports whether the record w is on the disks of the site at.
+func (t *boundsChecker) has(at *site, w write) bool {
 	d := t.disk(at, w)
-	for _, from := range []int64{d.next, 0} { // a topic that was created again begins anew
+	for _, from := range []int64{d.next, 0} { // the second pass starts at 0, because the topic may have been recreated
 		if d.values[w.value] {
 			break
 		}
-		d.take(at.cluster.StoredFrom(w.topic, w.partition, from))
+		d.add(at.cluster.StoredFrom(w.topic, w.partition, from))
 	}
 	return d.values[w.value]
 }
 
-// hasTransactions reports whether a transaction has written to a record's partition. An import does that to any topic.
-func (t *truth) hasTransactions(at *site, w write) bool {
+// hasTransactions reports whether a transaction has written to the partition of w. This can be true of any topic, because an import writes
+// in transactions.
+func (t *boundsChecker) hasTransactions(at *site, w write) bool {
 	d := t.disk(at, w)
 	if !d.transactional {
-		d.take(at.cluster.StoredFrom(w.topic, w.partition, d.next))
+		d.add(at.cluster.StoredFrom(w.topic, w.partition, d.next))
 	}
 	return d.transactional
 }
 
-// disk returns what has been read from a record's partition on a cluster.
-func (t *truth) disk(at *site, w write) *disk {
-	k := diskLog{at, w.log()}
+// disk returns the cached contents of the partition of w at the given site.
+func (t *boundsChecker) disk(at *site, w write) *diskContents {
+	k := diskKey{at, w.partitionKey()}
 	if t.disks == nil {
-		t.disks = map[diskLog]*disk{}
+		t.disks = map[diskKey]*diskContents{}
 	}
 	if t.disks[k] == nil {
-		t.disks[k] = &disk{values: map[string]bool{}}
+		t.disks[k] = &diskContents{values: map[string]bool{}}
 	}
 	return t.disks[k]
 }
 
-func (d *disk) take(records []*kgo.Record) {
+func (d *diskContents) add(records []*kgo.Record) {
 	for _, record := range records {
 		d.values[string(record.Value)] = true
 		d.next = record.Offset + 1
@@ -144,44 +149,44 @@ func (d *disk) take(records []*kgo.Record) {
 	}
 }
 
-// leftBehind reports whether a cluster was given up while it had a record.
-func (t *truth) leftBehind(on *site, w write) bool {
-	return slices.ContainsFunc(t.givenUp, func(g *givenUp) bool { return g.at == on && (g.until.IsZero() || w.sent.Before(g.until)) })
+// abandonedWith reports whether the site on was abandoned in a failover, and w was sent before that site stopped accepting writes.
+func (t *boundsChecker) abandonedWith(on *site, w write) bool {
+	return slices.ContainsFunc(t.abandoned, func(g *abandonedCluster) bool { return g.at == on && (g.until.IsZero() || w.sent.Before(g.until)) })
 }
 
-// holdBounds judges a verdict that an instance has just given.
-func (r *run) holdBounds(ctx context.Context, from *instance, v verdict) {
-	r.truth.change(ctx, func() {
-		acknowledged := r.journal.acknowledgedAfter(r.truth.taken)
-		r.truth.taken += len(acknowledged)
-		r.truth.open = append(r.truth.open, acknowledged...)
-		err := r.holdLoss(v, v.figures, "")
+// checkBounds checks the bounds in a verdict that an instance has just returned. A wrong bound fails the history.
+func (r *run) checkBounds(ctx context.Context, from *instance, v verdict) {
+	r.bounds.withLock(ctx, func() {
+		acknowledged := r.observed.acknowledgedAfter(r.bounds.acksLoaded)
+		r.bounds.acksLoaded += len(acknowledged)
+		r.bounds.unconfirmed = append(r.bounds.unconfirmed, acknowledged...)
+		err := r.checkLossBound(v, v.verdictBounds, "")
 		for _, m := range v.Mirrors {
 			if err == nil && len(v.Mirrors) > 1 {
-				err = r.holdLoss(v, m.figures, m.Name)
+				err = r.checkLossBound(v, m.verdictBounds, m.Name)
 			}
 		}
 		if err == nil {
-			err = r.holdGroups(v)
+			err = r.checkGroupsBound(v)
 		}
 		if err != nil {
-			r.Note("%s says: %s", from.name, v.Text)
-			r.journal.fail(err)
+			r.Logf("%s says: %s", from.name, v.Text)
+			r.observed.fail(err)
 		}
 	})
 }
 
-// holdLoss judges the bound on the records of one wave, or with an empty name that on all.
-func (r *run) holdLoss(v verdict, f figures, wave string) error {
+// checkLossBound checks the bound on the lost records of one wave, or of all topics if wave is empty.
+func (r *run) checkLossBound(v verdict, f verdictBounds, wave string) error {
 	if f.LossSeconds < 0 {
 		return nil
 	}
 	r.Count(plot.Events, "a bound on the loss is held against the disks", 1)
-	t, bound := &r.truth, v.ago(f.LossSeconds)
+	t, bound := &r.bounds, v.ago(f.LossSeconds)
 	var still []write
-	for _, w := range t.open {
-		if !w.told.Before(bound) {
-			still = append(still, w) // The bound promises nothing yet for a record that was acknowledged this late.
+	for _, w := range t.unconfirmed {
+		if !w.outcomeAt.Before(bound) {
+			still = append(still, w) // The record was acknowledged after the bound, so the bound doesn't cover it yet.
 			continue
 		}
 		if wave != "" && waveOf(w.topic) != wave {
@@ -194,82 +199,85 @@ func (r *run) holdLoss(v verdict, f figures, wave string) error {
 			on = r.new
 		}
 		switch {
-		case onOld == onNew: // the audit judges a record that neither has
-		case t.leftBehind(on, w), strings.HasPrefix(w.value, strayPrefix): // no client of the cluster in use has written it
-		case r.other(on) == t.emptied: // the bound is about what the source has
+		case onOld == onNew: // if neither cluster has the record, the final audit checks it
+		case t.abandonedWith(on, w), strings.HasPrefix(w.value, probePrefix): // the record was not written to the cluster in use
+		case r.other(on) == t.emptied: // the bound covers only records that the source has
 			still = append(still, w)
-		case r.journal.behindTransaction(w, bound):
+		case r.observed.behindTransaction(w, bound):
 			r.Count(plot.Excuses, "a bound counts on a record that waits behind an open transaction", 1)
 			still = append(still, w)
-		case r.onItsWay(on, w):
+		case r.mayBeBuffered(on, w):
 			r.Count(plot.Excuses, "a bound counts on a record that is on its way from the window to the copy", 1)
 			still = append(still, w)
 		default:
 			return plot.Faultf("a bound on the loss is too low",
-				"only the %s cluster has %v, but the bound is %s", on.name, &w, clock(bound))
+				"only the %s cluster has %v, but the bound is %s", on.name, &w, formatTime(bound))
 		}
 	}
-	t.open = still
+	t.unconfirmed = still
 	return nil
 }
 
-// windowDrains is how long the mirror may take to write what it has kept behind a transaction, unless a fault holds it up.
-const windowDrains = 3 * time.Second
+// bufferDrainTime is how long the mirror may take to write the records that it has buffered behind an open transaction, unless a fault
+// delays the mirror.
+const bufferDrainTime = 3 * time.Second
 
-// onItsWay reports whether a bound has only just begun to count on a record of a partition with transactions. The mirror may have
-// it in memory, from where a failover would append it.
-func (r *run) onItsWay(source *site, w write) bool {
-	t := &r.truth
+// mayBeBuffered reports whether w is in a partition with transactions, and a bound has covered w for less than bufferDrainTime without
+// faults. The mirror may then still have the record in memory, and a failover would append it from there.
+func (r *run) mayBeBuffered(source *site, w write) bool {
+	t := &r.bounds
 	if !t.hasTransactions(source, w) {
 		return false
 	}
-	if t.counted == nil {
-		t.counted = map[string]time.Time{}
+	if t.firstMissed == nil {
+		t.firstMissed = map[string]time.Time{}
 	}
-	if t.counted[w.value].IsZero() {
-		t.counted[w.value] = time.Now()
+	if t.firstMissed[w.value].IsZero() {
+		t.firstMissed[w.value] = time.Now()
 	}
-	return r.weather.calmSince(t.counted[w.value]) < windowDrains
+	return r.disturbances.undisturbedSince(t.firstMissed[w.value]) < bufferDrainTime
 }
 
-// holdGroups judges the bound on the application's offsets. With waves, a group can live on another cluster than its topic.
-func (r *run) holdGroups(v verdict) error {
-	t := &r.truth
-	unsalvaged := slices.ContainsFunc(t.givenUp, func(g *givenUp) bool { return g.until.IsZero() })
+// checkGroupsBound checks the bound on the application's committed offsets. It skips histories with waves, in which a group can be on a
+// different cluster from its topic.
+func (r *run) checkGroupsBound(v verdict) error {
+	t := &r.bounds
+	unsalvaged := slices.ContainsFunc(t.abandoned, func(g *abandonedCluster) bool { return g.until.IsZero() })
 	if r.Has("waves") || unsalvaged || t.emptied != nil {
 		return nil
 	}
-	here, there := r.old.committed(), r.new.committed()
-	further := commits{at: time.Now()}
+	onOld, onNew := r.old.committedOffsets(), r.new.committedOffsets()
+	further := commitSnapshot{at: time.Now()}
 	for p := range partitions {
-		further.offsets[p] = max(here[p], there[p])
+		further.offsets[p] = max(onOld[p], onNew[p])
 	}
 	t.commits = append(t.commits, further)
 	bound := v.ago(v.GroupsBackSeconds)
-	n := slices.IndexFunc(t.commits, func(c commits) bool { return !c.at.Before(bound) })
+	n := slices.IndexFunc(t.commits, func(c commitSnapshot) bool { return !c.at.Before(bound) })
 	if v.GroupsBackSeconds < 0 || n < 1 {
 		return nil
 	}
 	r.Count(plot.Events, "a bound on the groups is held against the disks", 1)
 	then := t.commits[n-1]
 	for p, offset := range then.offsets {
-		switch least := min(here[p], there[p]); {
+		switch least := min(onOld[p], onNew[p]); {
 		case least >= offset:
-		case offset <= t.commits[0].offsets[p]: // it may be from before a loss, and only on the cluster that was given up
-		case r.weather.since(then.at.Add(-time.Second), causedBy("elect", "crash")):
-			// The offset waits at the copy's end until the batches under the new leader epoch are written again, as a failover would (H31).
+		case offset <= t.commits[0].offsets[p]: // the offset may date from before a failover, and exist only on the abandoned cluster
+		case r.disturbances.anySince(then.at.Add(-time.Second), causedBy("elect", "crash")):
+			// After an election, the batches under the new leader epoch must be written again, which a failover would also do. Until then,
+			// the copied offset stays at the end of the copy (H31).
 			r.Count(plot.Excuses, "a bound counts on an offset that waits for records which an election has hidden", 1)
 		default:
 			return plot.Faultf("a bound on the groups is too low",
 				"the application had committed %d for partition %d at %s, one cluster has %d, and the bound is %s",
-				offset, p, clock(then.at), least, clock(bound))
+				offset, p, formatTime(then.at), least, formatTime(bound))
 		}
 	}
 	return nil
 }
 
-// committed returns the application's offsets on a cluster.
-func (s *site) committed() (offsets [partitions]int64) {
+// committedOffsets returns the application's committed offsets on the site's cluster.
+func (s *site) committedOffsets() (offsets [partitions]int64) {
 	g := s.cluster.GroupInfo(applicationGroup)
 	for p := range int32(partitions) {
 		if g != nil {
@@ -279,8 +287,9 @@ func (s *site) committed() (offsets [partitions]int64) {
 	return offsets
 }
 
-// create makes a topic at the brokers of the cluster in use, and later makes it again. Each time it gets a record, which the bounds
-// must cover although nothing has copied it. After a failover, the topic is also the only one that needs no failback.
+// create creates a topic directly at the brokers of the cluster in use, deletes it, and then repeats both. Each time, it writes one record,
+// which the verdict's bounds must account for although no mirror has copied it yet. After a failover, this topic is also the only one that
+// needs no failback.
 func (r *run) create(ctx context.Context, s plot.Step) error {
 	err := r.awaitAttempt(ctx)
 	if err == nil {
@@ -291,7 +300,7 @@ func (r *run) create(ctx context.Context, s plot.Step) error {
 	}
 	at, topic := r.inUse(), fmt.Sprintf("%s-aside-%d", mirrorName, r.step)
 	for n := range 2 {
-		err := r.fillAside(ctx, at, topic, fmt.Sprint(topic, ".", n), millis(s.Number(0)))
+		err := r.createAndPoll(ctx, at, topic, fmt.Sprint(topic, ".", n), millis(s.Number(0)))
 		if err == nil {
 			err = at.cluster.DeleteTopic(topic)
 		}
@@ -299,28 +308,28 @@ func (r *run) create(ctx context.Context, s plot.Step) error {
 			return err
 		}
 	}
-	return r.dropAside(ctx, topic)
+	return r.deleteOnBoth(ctx, topic)
 }
 
-// fillAside creates a topic with one record, and asks for verdicts for a while.
-func (r *run) fillAside(ctx context.Context, at *site, topic, value string, d time.Duration) error {
+// createAndPoll creates a topic with one record, and then requests verdicts from all instances for the duration d.
+func (r *run) createAndPoll(ctx context.Context, at *site, topic, value string, d time.Duration) error {
 	err := at.cluster.CreateTopic(topic, 1, nil)
 	if err != nil {
 		return err
 	}
-	cl := r.crowd.client("administrator", kgo.SeedBrokers(at.cluster.Addrs()...))
+	cl := r.workload.client("administrator", kgo.SeedBrokers(at.cluster.Addrs()...))
 	defer cl.Close()
-	w := write{value: value, place: place{topic: topic}, fate: acknowledged, sent: time.Now()}
+	w := write{value: value, location: location{topic: topic}, outcome: acknowledged, sent: time.Now()}
 	err = cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr()
 	if err != nil {
 		return err
 	}
-	w.told = time.Now()
-	r.truth.change(ctx, func() { r.truth.open = append(r.truth.open, w) })
-	defer r.truth.change(ctx, func() {
-		r.truth.open = slices.DeleteFunc(r.truth.open, func(w write) bool { return w.topic == topic })
+	w.outcomeAt = time.Now()
+	r.bounds.withLock(ctx, func() { r.bounds.unconfirmed = append(r.bounds.unconfirmed, w) })
+	defer r.bounds.withLock(ctx, func() {
+		r.bounds.unconfirmed = slices.DeleteFunc(r.bounds.unconfirmed, func(w write) bool { return w.topic == topic })
 	})
-	for pause := 20 * time.Millisecond; time.Since(w.told) < d && backoff.Sleep(ctx, pause); pause = min(2*pause, time.Second) {
+	for pause := 20 * time.Millisecond; time.Since(w.outcomeAt) < d && backoff.Sleep(ctx, pause); pause = min(2*pause, time.Second) {
 		for _, i := range slices.Concat(r.new.instances, r.old.instances) {
 			_, _ = r.verdictAt(ctx, i) // an instance that is starting shows no bound
 		}

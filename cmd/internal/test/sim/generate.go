@@ -7,36 +7,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
 
-// author writes a history as a few scenes. It keeps track of the clients' side only so that most steps have an effect.
-type author struct {
-	plot.Author
+// generator builds a random history for the simulation out of a few scenarios, such as a switch or a lost site. It tracks which cluster the
+// clients should be on, only so that most generated steps have an effect.
+type generator struct {
+	plot.Generator
 	onNew bool
 }
 
 func generate(seed uint64) plot.History {
-	a := &author{Author: plot.NewAuthor(seed)}
-	a.Choose(plot.Weighted(1, a.inTwoParts), plot.Weighted(4, a.atTwoSites))
+	a := &generator{Generator: plot.NewGenerator(seed)}
+	a.Choose(plot.Weighted(1, a.oneWayHistory), plot.Weighted(4, a.twoSitesHistory))
 	a.Set("acks1", a.IntN(3) == 0)
 	a.Set("packed", a.IntN(3) == 0)
 	a.Set("hasty", a.IntN(3) == 0)
 	if a.IntN(4) == 0 {
-		a.succession()
+		a.addFencedProducer()
 	}
-	a.lulls()
+	a.addLulls()
 	if a.IntN(4) == 0 {
-		a.meddling()
+		a.addMeddle()
 	}
 	a.Set("kip848", a.Has("sites") && a.IntN(3) == 0)
 	if a.IntN(5) == 0 {
-		a.creation()
+		a.addCreate()
 	}
 	a.Set("rash", a.IntN(2) == 0)
 	a.Set("pipes", a.Has("sites") && a.IntN(2) == 0)
 	return a.History
 }
 
-// creation makes a topic after the first failover, or else at the end.
-func (a *author) creation() {
+// addCreate inserts the step "create" after the first failover, or at the end if the history has no failover.
+func (a *generator) addCreate() {
 	at := slices.IndexFunc(a.Steps, func(s plot.Step) bool { return slices.Contains([]string{"lose", "sever", "collapse", "die"}, s.Verb) })
 	if at < 0 {
 		at = len(a.Steps) - 1
@@ -44,12 +45,13 @@ func (a *author) creation() {
 	a.Steps = slices.Insert(a.Steps, at+1, plot.NewStep("create", 1+a.IntN([]int{1000, 10000, 30000}[a.IntN(3)])))
 }
 
-// meddling lets somebody go past the fronts in one of the planned switches, or in one more at the end.
-func (a *author) meddling() {
+// addMeddle replaces the first planned switch with the step "meddle", in which somebody bypasses the fronts during a switch. If the history
+// has no planned switch, addMeddle appends the step.
+func (a *generator) addMeddle() {
 	step := plot.NewStep("meddle", a.OneOf(world.Moments()...), a.OneOf(world.Acts()...), "none", 0)
 	if step.Args[1] == "none" || a.IntN(2) == 0 {
 		step = plot.NewStep("meddle", step.Args[0], step.Args[1],
-			a.OneOf(world.Questions()[1:]...), 1+a.IntN([]int{300, 3000, 20000}[a.IntN(3)]))
+			a.OneOf(world.RequestKinds()[1:]...), 1+a.IntN([]int{300, 3000, 20000}[a.IntN(3)]))
 	}
 	if n := slices.IndexFunc(a.Steps, func(s plot.Step) bool { return s.Verb == "switch" }); n >= 0 {
 		a.Steps[n] = step
@@ -58,8 +60,9 @@ func (a *author) meddling() {
 	}
 }
 
-// lulls lets some switches find their topics quiet. The producers go on in the middle of one, or after it.
-func (a *author) lulls() {
+// addLulls inserts the step "lull" before some switches, so that these switches find idle topics. The producers resume during the switch or
+// after it.
+func (a *generator) addLulls() {
 	for n := len(a.Steps) - 1; n >= 0; n-- {
 		if slices.Contains([]string{"switch", "begin-switch", "move"}, a.Steps[n].Verb) && a.IntN(3) == 0 {
 			a.Steps = slices.Insert(a.Steps, n, plot.NewStep("lull", a.IntN(1<<(6+a.IntN(7)))))
@@ -67,8 +70,8 @@ func (a *author) lulls() {
 	}
 }
 
-// succession fences a producer before a step that moves the clients, and wakes it after the last step.
-func (a *author) succession() {
+// addFencedProducer fences a producer before a step that moves the clients, and wakes the fenced producer after the last step.
+func (a *generator) addFencedProducer() {
 	moves := func(s plot.Step) bool {
 		return slices.Contains([]string{"switch", "begin-switch", "move", "lose", "sever", "collapse", "die"}, s.Verb)
 	}
@@ -77,7 +80,7 @@ func (a *author) succession() {
 		if !moves(s) || a.IntN(2) != 0 {
 			continue
 		}
-		// The fence can't come between a switch and the fault that is to meet it.
+		// The step "fence" must not come between the start of a switch and the fault that is meant to hit that switch.
 		if n == 0 || a.Steps[n-1].Verb != "begin-switch" {
 			at = n
 		}
@@ -86,8 +89,9 @@ func (a *author) succession() {
 	a.Add("haunt")
 }
 
-// inTwoParts writes a history of an installation in one direction, which mostly has a peer for the way back.
-func (a *author) inTwoParts() {
+// oneWayHistory generates a history for an installation that mirrors in one direction. Most such histories add a peer: a second
+// installation that mirrors in the opposite direction.
+func (a *generator) oneWayHistory() {
 	a.Set("peer", a.IntN(4) > 0)
 	a.Set("pair", a.IntN(2) > 0)
 	a.Set("brokers", a.IntN(3) > 0)
@@ -99,7 +103,7 @@ func (a *author) inTwoParts() {
 		a.Add("rebuild-ledger")
 	}
 	for range 2 + a.IntN(2) {
-		a.scene()
+		a.scenario()
 	}
 	if a.Has("same") && !a.Has("peer") && a.onNew {
 		a.Add("detach")
@@ -107,7 +111,7 @@ func (a *author) inTwoParts() {
 	}
 }
 
-func (a *author) scene() {
+func (a *generator) scenario() {
 	movable, losable := 1, 1
 	if a.onNew {
 		losable = 0
@@ -128,8 +132,8 @@ func (a *author) scene() {
 	)
 }
 
-// faultsInSwitch breaks something during a switch, or before it.
-func (a *author) faultsInSwitch() {
+// faultsInSwitch adds a switch with faults during it, and sometimes also before it.
+func (a *generator) faultsInSwitch() {
 	a.Add("settle")
 	if a.IntN(4) == 0 {
 		a.fault()
@@ -140,11 +144,11 @@ func (a *author) faultsInSwitch() {
 	a.onNew = a.IntN(2) == 0 != a.onNew
 }
 
-func (a *author) beginSwitch() {
+func (a *generator) beginSwitch() {
 	a.Add("begin-switch", a.IntN(1<<(5+a.IntN(5))))
 }
 
-func (a *author) disaster() {
+func (a *generator) disaster() {
 	if a.IntN(3) > 0 {
 		a.faults()
 	}
@@ -165,24 +169,24 @@ func (a *author) disaster() {
 	)
 }
 
-func (a *author) faults() {
+func (a *generator) faults() {
 	for range 1 + a.IntN(2) {
 		a.fault()
 		a.wait()
 	}
 }
 
-// wait is short in most cases, and sometimes longer than leases and sessions.
-func (a *author) wait() { a.Add("wait", a.IntN([]int{50, 500, 3000, 15000}[a.IntN(4)])) }
+// wait adds a pause. The pause is usually short, but sometimes longer than leases and sessions last.
+func (a *generator) wait() { a.Add("wait", a.IntN([]int{50, 500, 3000, 15000}[a.IntN(4)])) }
 
-func (a *author) instance(names ...string) string {
+func (a *generator) instance(names ...string) string {
 	if !a.Has("pair") {
 		return names[0]
 	}
 	return a.OneOf(names...)
 }
 
-func (a *author) fault() {
+func (a *generator) fault() {
 	site, instance := a.OneOf(oldSite, newSite), a.instance(instanceNames()[:2]...)
 	own := newSite
 	if a.Has("peer") && a.IntN(3) == 0 {

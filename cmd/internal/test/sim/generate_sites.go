@@ -6,11 +6,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// atTwoSites writes a history of one installation at both sites. Most have zero_loss or waves, and nearly half have both.
-func (a *author) atTwoSites() {
+// twoSitesHistory generates a history for one installation at both sites. Most such histories have zero_loss or waves, and nearly half have
+// both.
+func (a *generator) twoSitesHistory() {
 	a.Set("sites", true)
 	a.Set("peer", true)
-	a.Set("pair", a.IntN(5) == 0) // it makes a history three times as costly, and the scene that needs it sets it
+	a.Set("pair", a.IntN(5) == 0) // Rare, because it triples a history's cost. A scenario that needs two instances sets it itself.
 	a.Set("brokers", a.IntN(3) == 0)
 	a.Set("far", a.IntN(3) > 0)
 	a.Set("zero", a.IntN(3) > 0)
@@ -20,7 +21,8 @@ func (a *author) atTwoSites() {
 	if a.Has("waves") && a.IntN(6) == 0 {
 		a.beforeWaves()
 	}
-	if !a.Has("waves") && a.Has("far") && a.IntN(4) == 0 { // only a first switch over a distance surely leaves time for that
+	if !a.Has("waves") && a.Has("far") && a.IntN(4) == 0 {
+		// Only a first switch between distant sites reliably leaves time for a fault after the switch's decision.
 		a.Add("settle")
 		a.Add("begin-switch", 0)
 		a.Add("pointed")
@@ -32,85 +34,85 @@ func (a *author) atTwoSites() {
 			a.Add("settle")
 		}
 		if a.Has("waves") && a.IntN(5) > 0 {
-			a.part()
+			a.moveSomeWaves()
 		}
 		switch {
 		case a.Has("waves") && a.IntN(3) == 0:
-			a.waveScene()
+			a.waveScenario()
 		case a.Has("zero"):
-			a.protectedScene()
+			a.zeroLossScenario()
 		default:
-			a.siteScene()
+			a.siteScenario()
 		}
 	}
 }
 
-// beforeWaves begins a history without waves, and names them later.
-func (a *author) beforeWaves() {
+// beforeWaves adds steps that run without waves, and then the step that adds the waves to the configuration.
+func (a *generator) beforeWaves() {
 	a.Choose(plot.Weighted(2, func() {}), plot.Weighted(2, a.faults), plot.Weighted(1, func() { a.Add("switch") }))
 	a.Add("divide")
 	a.wait()
 }
 
-// wave picks one. Those that move early come more often, because each switch before them costs time.
-func (a *author) wave() string {
+// pickWave returns a random wave. It prefers waves that can move early, because each switch that must come first costs time.
+func (a *generator) pickWave() string {
 	return a.OneOf(slices.Concat(waveNames(), []string{readersWave, appWave, shopWave})...)
 }
 
-// part leaves clients on both clusters, in most cases.
-func (a *author) part() {
+// moveSomeWaves adds steps that move one or two waves, which usually leaves clients on both clusters.
+func (a *generator) moveSomeWaves() {
 	for range 1 + a.IntN(3)/2 {
-		a.Add("move", a.wave())
+		a.Add("move", a.pickWave())
 	}
 	a.wait()
-	a.Add("aim", a.wave())
+	a.Add("aim", a.pickWave())
 }
 
-// waveScene breaks something in the middle of a wave's switch, or right after it.
-func (a *author) waveScene() {
+// waveScenario adds a fault in the middle of a wave's switch, or right after the switch.
+func (a *generator) waveScenario() {
 	a.Choose(
-		plot.Weighted(3, a.deathInSwitch),
+		plot.Weighted(3, a.siteLossInSwitch),
 		plot.Weighted(3, a.faultsInSwitch),
 		plot.Weighted(3, func() { a.faults(); a.Add("die", a.OneOf(oldSite, newSite)) }),
 		plot.Weighted(1, func() { a.Add("hang"); a.wait(); a.Add("die", a.OneOf(oldSite, newSite)) }),
 	)
 }
 
-func (a *author) deathInSwitch() {
+func (a *generator) siteLossInSwitch() {
 	a.Add("settle")
 	a.beginSwitch()
 	a.Add("die", a.OneOf(oldSite, newSite))
 }
 
-func (a *author) anyScene() {
+func (a *generator) anyScenario() {
 	a.onNew = false // either cluster can be lost
-	a.scene()
+	a.scenario()
 }
 
-func (a *author) siteScene() {
+func (a *generator) siteScenario() {
 	a.Choose(
-		plot.Weighted(5, a.anyScene),
-		plot.Weighted(1, func() { a.Add("switch"); a.anyScene() }),
+		plot.Weighted(5, a.anyScenario),
+		plot.Weighted(1, func() { a.Add("switch"); a.anyScenario() }),
 		plot.Weighted(1, func() {
 			a.Add("strand")
 			a.wait()
 			a.Add("restart", a.instance(a.OneOf("front-1", "peer-1"), "front-2", "peer-2"))
 		}),
-		plot.Weighted(2, a.deathInSwitch),
+		plot.Weighted(2, a.siteLossInSwitch),
 	)
 }
 
-func (a *author) protectedScene() {
-	if a.Has("txn") && a.IntN(5) > 0 { // their protection begins a little later
+func (a *generator) zeroLossScenario() {
+	if a.Has("txn") && a.IntN(5) > 0 { // the protection of transactions begins a little after that of topics
 		a.Add("wait", 4000)
 	}
-	death := func() { a.Add(a.OneOf("lose", "lose", "collapse")) }
+	loseSource := func() { a.Add(a.OneOf("lose", "lose", "collapse")) }
 	a.Choose(
 		plot.Weighted(8, a.disaster),
-		plot.Weighted(4, a.anyScene),
+		plot.Weighted(4, a.anyScenario),
 		plot.Weighted(5, func() { a.Add("switch"); a.wait(); a.disaster() }),
-		plot.Weighted(8, func() { // the source dies while a mark is in doubt
-			owner := func() string { // it has a successor
+		plot.Weighted(8, func() { // The source dies while it is uncertain up to which offset both clusters have a partition.
+			owner := func() string { // Picks an instance, and makes sure that a second instance can take over from it.
 				a.Set("pair", !a.Has("pair"))
 				return a.instance(instanceNames()[:2]...)
 			}
@@ -122,22 +124,22 @@ func (a *author) protectedScene() {
 				plot.Weighted(1, func() { a.Add("hang"); a.wait(); a.Add("kill", a.instance(instanceNames()[:2]...)) }),
 			)
 			a.wait()
-			death()
+			loseSource()
 		}),
-		plot.Weighted(2, func() { // clients go on without the destination, and it returns only after the source has died
+		plot.Weighted(2, func() { // The clients continue without the destination, which returns only after the source has died.
 			a.Set("goon", !a.Has("goon"))
 			a.Add("blackout", newSite)
 			a.Add("wait", 3000+a.IntN(6000))
 			a.Add(a.OneOf("lose", "collapse"))
 		}),
-		plot.Weighted(2, func() { // producers miss their answers, and the owner that has copied those batches dies too
+		plot.Weighted(2, func() { // The producers' responses are lost, and the instance that has copied their batches dies too.
 			a.Add("mute", oldSite, outside)
 			a.Add("mute", newSite, outside)
 			a.Add("wait", 200+a.IntN(800))
 			a.Add("kill", a.instance(instanceNames()[:2]...))
-			death()
+			loseSource()
 		}),
-		plot.Weighted(2, func() { a.faults(); a.Add("lift"); a.wait(); death() }),
+		plot.Weighted(2, func() { a.faults(); a.Add("lift"); a.wait(); loseSource() }),
 		plot.Weighted(1, func() { a.Add("strand"); a.wait() }),
 		plot.Weighted(1, func() { a.Add("outlast") }),
 		plot.Weighted(2, func() {

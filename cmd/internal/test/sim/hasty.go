@@ -12,28 +12,31 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// With the word rash, a second operator watches every instance. That one runs each command the moment that Lockstep suggests it,
-// whatever is broken or under way, and goes on as the guides say without reading anything. The audit then finds what that has lost or doubled.
+// With the word rash, a second operator polls every instance. This operator runs each command as soon as Lockstep suggests it, whatever is
+// broken or in progress. The operator then runs the follow-up commands from the guides without reviewing any output. The final audit finds
+// any records that were lost or duplicated as a result.
 
 const (
-	// hastyPace is the pause between two looks at an instance's verdict.
-	hastyPace = 300 * time.Millisecond
-	// hastyAgain is how soon a command is run again that is still suggested.
-	hastyAgain = 20 * time.Second
+	// hastyPollInterval is the pause between two requests for an instance's verdict.
+	hastyPollInterval = 300 * time.Millisecond
+	// hastyRepeatAfter is how long the operator waits before repeating a command that Lockstep still suggests.
+	hastyRepeatAfter = 20 * time.Second
 )
 
-// hastyOperator is safe for concurrent use.
+// hastyOperator is a simulated operator who runs each command as soon as Lockstep suggests it, to test that badly timed commands lose or
+// duplicate no records. It is safe for concurrent use.
 type hastyOperator struct {
 	*run
-	ctx     context.Context // of the operator's shift
+	ctx     context.Context // cancelled when the operator must end
 	working sync.WaitGroup
 
 	mu  sync.Mutex
-	ran map[string]time.Time // by site and command
+	ran map[string]time.Time // when each command was last run, by command and site
 }
 
-// beHasty lets the operator begin, and returns the function that ends the shift.
-func (r *run) beHasty(ctx context.Context) (end func()) {
+// startHasty starts the hasty operator if the history has the word rash. It returns a function that ends the operator and waits for its
+// commands.
+func (r *run) startHasty(ctx context.Context) (end func()) {
 	if !r.Has("rash") {
 		return func() {}
 	}
@@ -41,7 +44,7 @@ func (r *run) beHasty(ctx context.Context) (end func()) {
 	h := &hastyOperator{run: r, ctx: ctx, ran: map[string]time.Time{}}
 	r.hasty = h
 	for _, i := range slices.Concat(r.new.instances, r.old.instances) {
-		h.working.Go(func() { h.watch(i) })
+		h.working.Go(func() { h.pollVerdicts(i) })
 	}
 	return func() {
 		cancel()
@@ -49,8 +52,8 @@ func (r *run) beHasty(ctx context.Context) (end func()) {
 	}
 }
 
-func (h *hastyOperator) watch(i *instance) {
-	for backoff.Sleep(h.ctx, hastyPace) {
+func (h *hastyOperator) pollVerdicts(i *instance) {
+	for backoff.Sleep(h.ctx, hastyPollInterval) {
 		v, err := h.verdictAt(h.ctx, i)
 		if err != nil {
 			continue
@@ -59,37 +62,37 @@ func (h *hastyOperator) watch(i *instance) {
 		for _, t := range v.Troubles {
 			said = append(said, t.Cause, t.Remedy, "`"+t.Command+"`")
 		}
-		h.obey(i, strings.Join(said, "\n"))
+		h.runSuggested(i, strings.Join(said, "\n"))
 	}
 }
 
-// hears takes the report of a switch. The migration's next step is to collect stray records from the cluster that the clients have left.
-// h may be nil.
-func (h *hastyOperator) hears(at *instance, rep report, printed string) {
+// onSwitchReport runs the commands that a switch's report suggests. After a successful switch, it also restores the diverged records from
+// the former source, which is the next step of a migration. h may be nil.
+func (h *hastyOperator) onSwitchReport(at *instance, rep switchReport, printed string) {
 	if h == nil {
 		return
 	}
-	h.obey(at, printed)
+	h.runSuggested(at, printed)
 	if rep.Outcome != "switched" {
 		return
 	}
-	for _, i := range h.terminals() {
-		h.working.Go(func() { h.collect(i) })
+	for _, i := range h.instancePerConfig() {
+		h.working.Go(func() { h.exportAndImport(i) })
 	}
 }
 
-// terminals returns an instance for each configuration file.
-func (h *hastyOperator) terminals() []*instance {
-	if h.Has("sites") || !h.goesBack() {
+// instancePerConfig returns one instance for each installation that has a configuration of its own.
+func (h *hastyOperator) instancePerConfig() []*instance {
+	if h.Has("sites") || !h.mirrorsBack() {
 		return h.new.instances[:1]
 	}
 	return []*instance{h.new.instances[0], h.old.instances[0]}
 }
 
-// isDecision reports whether a command moves clients, starts or forgets an instance, ends a protection or gives records up.
-// Lockstep suggests those under a
-// condition that only a person can know, as in "if the source is down for its clients too". The history's steps take them.
-func isDecision(line string) bool {
+// needsHumanDecision reports whether a command moves clients, starts or forgets an instance, ends a protection or discards records.
+// Lockstep suggests such commands under a condition that only a person can judge, such as "if the source is down for its clients too". Only
+// the history's steps run them.
+func needsHumanDecision(line string) bool {
 	words := strings.Fields(line)
 	if slices.Contains(words, "--check") {
 		return false
@@ -99,12 +102,12 @@ func isDecision(line string) bool {
 	}, words[1]) || slices.Contains(words, "--discard-local")
 }
 
-// obey runs the commands in a text, all at once.
-func (h *hastyOperator) obey(at *instance, text string) {
+// runSuggested starts the Lockstep commands that text suggests, all at the same time.
+func (h *hastyOperator) runSuggested(at *instance, text string) {
 	for _, m := range regexp.MustCompile("`(lockstep [a-z][^`\n]*)`").FindAllStringSubmatch(text, -1) {
 		line := m[1]
-		if !isDecision(line) && h.isDue(at, line) {
-			h.working.Go(func() { h.carryOut(at, line) })
+		if !needsHumanDecision(line) && h.isDue(at, line) {
+			h.working.Go(func() { h.runCommand(at, line) })
 		}
 	}
 }
@@ -115,22 +118,23 @@ func (h *hastyOperator) isDue(at *instance, line string) bool {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if time.Since(h.ran[line]) < hastyAgain {
+	if time.Since(h.ran[line]) < hastyRepeatAfter {
 		return false
 	}
 	h.ran[line] = time.Now()
 	return true
 }
 
-// carryOut runs a command, and those that follow from it. It may be refused at this moment, but it must be a command.
-func (h *hastyOperator) carryOut(at *instance, line string) {
-	ctx, cancel := context.WithTimeout(h.ctx, patience)
+// runCommand runs a command, and then its follow-up commands. Lockstep may refuse the command, but a usage error fails the history.
+func (h *hastyOperator) runCommand(at *instance, line string) {
+	ctx, cancel := context.WithTimeout(h.ctx, stepTimeout)
 	defer cancel()
-	if strings.HasPrefix(line, "lockstep ledger move") { // clients wait meanwhile, as in the step
-		defer h.weather.step(plot.NewStep("move-ledger"))(false)
+	if strings.HasPrefix(line, "lockstep ledger move") { // clients wait during the move, as they do in the step "move-ledger"
+		defer h.disturbances.beginStep(plot.NewStep("move-ledger"))(false)
 	}
-	if strings.HasPrefix(line, "lockstep late append") { // the audit learns from an export which records come back at other offsets
-		h.withRecords(ctx, func() error {
+	if strings.HasPrefix(line, "lockstep late append") {
+		// Export first, so that the audit knows which records will reappear at other offsets.
+		h.tryRestore(ctx, func() error {
 			_, err := h.export(ctx, at, "late")
 			return err
 		})
@@ -138,37 +142,37 @@ func (h *hastyOperator) carryOut(at *instance, line string) {
 	out := h.operate(ctx, at, line)
 	h.Count(plot.Events, "the hasty operator runs a command", 1)
 	if out.code == 2 {
-		h.journal.fail(plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out))
+		h.observed.fail(plot.Faultf("advice can't be run as printed", "`%s`: %v", line, out))
 	}
-	h.obey(at, out.stdout+out.stderr)
+	h.runSuggested(at, out.stdout+out.stderr)
 	switch verb := strings.Fields(line)[1]; verb {
 	case "late":
-		h.withRecords(ctx, func() error { return h.late(ctx) })
+		h.tryRestore(ctx, func() error { return h.appendLate(ctx) })
 	case "diverged", "failback":
-		h.collect(at)
+		h.exportAndImport(at)
 	}
 }
 
-// collect exports the diverged records, and imports them wherever that is not refused.
-func (h *hastyOperator) collect(at *instance) {
-	ctx, cancel := context.WithTimeout(h.ctx, patience)
+// exportAndImport exports the diverged records, and tries to import them in each installation. An import may be refused.
+func (h *hastyOperator) exportAndImport(at *instance) {
+	ctx, cancel := context.WithTimeout(h.ctx, stepTimeout)
 	defer cancel()
-	h.withRecords(ctx, func() error {
+	h.tryRestore(ctx, func() error {
 		file, err := h.export(ctx, at, "diverged")
 		if file == "" {
 			return err
 		}
-		for _, i := range h.terminals() {
+		for _, i := range h.instancePerConfig() {
 			h.operate(ctx, i, "lockstep diverged import --all --input "+file)
 		}
 		return nil
 	})
 }
 
-// withRecords runs commands that write records back. They may fail, but what they hand out must be right.
-func (h *hastyOperator) withRecords(ctx context.Context, f func() error) {
-	err := h.writingBack(ctx, f)
+// tryRestore runs f, which runs commands that restore records. The commands may fail, but an export with wrong records fails the history.
+func (h *hastyOperator) tryRestore(ctx context.Context, f func() error) {
+	err := h.withRestoreLock(ctx, f)
 	if plot.IsFinal(err) {
-		h.journal.fail(err)
+		h.observed.fail(err)
 	}
 }

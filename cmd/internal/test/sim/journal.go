@@ -10,144 +10,150 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// place is where a record stands.
-type place struct {
+// location identifies a record by its topic, partition and offset.
+type location struct {
 	topic     string
 	partition int32
 	offset    int64
 }
 
-func placeOf(r *kgo.Record) place { return place{r.Topic, r.Partition, r.Offset} }
+func locationOf(r *kgo.Record) location { return location{r.Topic, r.Partition, r.Offset} }
 
-func (p place) String() string { return fmt.Sprintf("%s-%d@%d", p.topic, p.partition, p.offset) }
+func (p location) String() string { return fmt.Sprintf("%s-%d@%d", p.topic, p.partition, p.offset) }
 
-// fate is what a producer was told about a record.
-type fate string
+// writeOutcome is the result that a producer received for a record, such as acknowledged or aborted. It determines whether the record must,
+// may or must not be in the log.
+type writeOutcome string
 
 const (
-	unknown      fate = "of unknown outcome" // it may be there once, or not at all
-	acknowledged fate = "acknowledged"       // and committed, if it was part of a transaction
-	aborted      fate = "aborted"
-	denied       fate = "denied" // its commit was answered with an error after which the producer must repeat it
+	unknown      writeOutcome = "of unknown outcome" // the record may be in the log once, or not at all
+	acknowledged writeOutcome = "acknowledged"       // and also committed, if the record was part of a transaction
+	aborted      writeOutcome = "aborted"
+	denied       writeOutcome = "denied" // the commit failed with an error that tells the producer to repeat the transaction
 )
 
-// write is a record that a producer has sent. Its value is unique.
+// write describes a record that a simulated producer has sent, and the result that the producer received. The record's value is unique, so
+// the audit can identify the record by it.
 type write struct {
 	value string
-	place
-	fate       fate
-	sent, told time.Time
+	location
+	outcome         writeOutcome
+	sent, outcomeAt time.Time
 }
 
 func (w *write) String() string {
-	return fmt.Sprintf("%s (%s at %s, as %v)", w.value, w.fate, clock(w.told), w.place)
+	return fmt.Sprintf("%s (%s at %s, as %v)", w.value, w.outcome, formatTime(w.outcomeAt), w.location)
 }
 
-// delivery is a record that a member of a group has got.
+// delivery describes a record that a member of a consumer group or share group has received, for the final audit.
 type delivery struct {
 	value string
-	place
+	location
 	at    time.Time
-	count int32 // how often a broker has delivered it to a share group
+	count int32 // the delivery count, for a share group
 }
 
-// loss is the failover from a source that was lost.
+// loss describes one simulated loss of the source cluster, and the failover that followed. It holds the times, and what Lockstep said about
+// missing records, so that the audit can decide which records may be missing.
 type loss struct {
-	// served says that the cluster came back empty and had the clients until a planned switch.
-	served      bool
-	began, left time.Time // the clients had been brought to the other cluster when it was left
-	// since is the latest of the times up to which verdict and report have promised that nothing is missing.
-	since time.Time
-	said  string
-	// untimed has the verdict's time alone, for the topics of which the report says that it knows none.
-	untimed map[string]time.Time
-	// until is when the old cluster took no more writes, as far as anybody could tell. It is zero before that.
-	until time.Time
-	// unready says that the verdict before it was not green.
+	// servedEmpty is true if the cluster came back empty, and served the clients until a planned switch moved them.
+	servedEmpty    bool
+	began, movedAt time.Time // when the loss began, and when the clients had been moved to the other cluster
+	// safeUntil is the time up to which no acknowledged record may be missing. It is the later of the times that the verdict and the
+	// failover's report have given.
+	safeUntil time.Time
+	// statements holds the texts of the verdict and the report, for error messages.
+	statements string
+	// safeUntilByTopic replaces safeUntil for the topics for which the report gives no time. It holds the verdict's time.
+	safeUntilByTopic map[string]time.Time
+	// closedAt is when the lost cluster was known to accept no more writes. It is zero until then.
+	closedAt time.Time
+	// unready is true if the verdict before the loss was not green.
 	unready bool
-	traces
-	// spared are the topics whose waves were on the other cluster.
-	spared []string
+	lossSnapshot
+	// unaffected lists the topics whose waves were on the surviving cluster.
+	unaffected []string
 
-	protected     []string // by the verdict before it
-	protectedTxns bool     // the same for transactions
-	assured       assurance
-	heard         time.Time // the report's condition is that no hold was lifted since
-	unheardLift   bool      // that condition does not hold
+	protected      []string // the topics that the verdict before the loss called protected
+	protectedTxns  bool     // that verdict also called transactions protected
+	reported       reportZeroLoss
+	noLiftSince    time.Time // the report's guarantee assumes that no hold was lifted after this time
+	unreportedLift bool      // a hold was lifted after noLiftSince
 }
 
 func (l *loss) covers(topic string, t time.Time) bool {
-	since, untimed := l.untimed[topic]
+	since, untimed := l.safeUntilByTopic[topic]
 	if !untimed {
-		since = l.since
+		since = l.safeUntil
 	}
-	return !t.Before(since) && (l.until.IsZero() || t.Before(l.until))
+	return !t.Before(since) && (l.closedAt.IsZero() || t.Before(l.closedAt))
 }
 
-// journal holds all that the clients were told. It is safe for concurrent use.
-type journal struct {
-	mu         sync.Mutex
-	writes     map[string]*write
-	told       []write // the acknowledged ones, in the order of their answers
-	deliveries []delivery
-	shared     []delivery // to the share group
-	fault      error      // the first that a client has met
+// observations holds everything that the simulated clients have sent and received, for comparison with the topics in the final audit. It is
+// safe for concurrent use.
+type observations struct {
+	mu              sync.Mutex
+	writes          map[string]*write
+	acked           []write // the acknowledged writes, in the order of their acknowledgements
+	deliveries      []delivery
+	shareDeliveries []delivery // the records that the share group has accepted
+	fault           error      // the first violation of a rule that was found while the history ran
 }
 
-func clock(t time.Time) string { return t.UTC().Format("15:04:05.000") }
+func formatTime(t time.Time) string { return t.UTC().Format("15:04:05.000") }
 
-// send notes a record before it is produced.
-func (j *journal) send(topic string, partition int32, value string) *kgo.Record {
+// newRecord returns a record for the caller to produce, and registers it as a write with an unknown outcome.
+func (j *observations) newRecord(topic string, partition int32, value string) *kgo.Record {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.writes[value] = &write{value: value, place: place{topic, partition, -1}, fate: unknown, sent: time.Now()}
+	j.writes[value] = &write{value: value, location: location{topic, partition, -1}, outcome: unknown, sent: time.Now()}
 	return &kgo.Record{Topic: topic, Partition: partition, Key: []byte(value), Value: []byte(value)}
 }
 
-// tell notes the fate of records whose promises have been called.
-func (j *journal) tell(f fate, records ...*kgo.Record) {
+// setOutcome stores the outcome of records for which the client has called the produce callback.
+func (j *observations) setOutcome(f writeOutcome, records ...*kgo.Record) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, r := range records {
 		w := j.writes[string(r.Value)]
-		w.fate = f
-		w.told = time.Now()
+		w.outcome = f
+		w.outcomeAt = time.Now()
 		w.offset = r.Offset
 		if f == acknowledged {
-			j.told = append(j.told, *w)
+			j.acked = append(j.acked, *w)
 		}
 	}
 }
 
-// acknowledgedAfter returns the acknowledged records but for the first n.
-func (j *journal) acknowledgedAfter(n int) []write {
+// acknowledgedAfter returns the acknowledged writes, except the first n.
+func (j *observations) acknowledgedAfter(n int) []write {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return slices.Clone(j.told[n:])
+	return slices.Clone(j.acked[n:])
 }
 
-// behindTransaction reports whether a transaction that began before a record was acknowledged may have been open in its partition at
-// a time. The mirror then keeps the record in memory or in the spool, and a failover takes it from there.
-func (j *journal) behindTransaction(w write, at time.Time) bool {
+// behindTransaction reports whether, at the time at, the partition of w may have had an open transaction that began before w was
+// acknowledged. The mirror keeps such a record in memory or in the spool, and a failover appends it from there.
+func (j *observations) behindTransaction(w write, at time.Time) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, other := range j.writes {
 		hangs := strings.HasPrefix(other.value, hangingPrefix)
 		switch {
-		case other.log() != w.log():
-			continue // It is in another partition.
-		case other.sent.After(w.told):
-			continue // It was sent after the record was acknowledged.
+		case other.partitionKey() != w.partitionKey():
+			continue // The other write is in a different partition.
+		case other.sent.After(w.outcomeAt):
+			continue // The other write was sent after w was acknowledged.
 		case other.topic == eventsTopic && !hangs:
-			continue // Among the events, only the records of a "hang" step are part of a transaction.
-		case ofPipeline(other.value):
+			continue // In the topic events, only the records of a "hang" step are part of a transaction.
+		case isPipelineOutput(other.value):
 			continue // A pipeline writes without transactions.
 		}
-		ended := other.told
+		ended := other.outcomeAt
 		switch {
 		case hangs:
-			ended = other.sent.Add(2 * hangTimeout) // the coordinator looks for such transactions only now and then
-		case other.fate == unknown, other.fate == denied:
+			ended = other.sent.Add(2 * hangTimeout) // the coordinator checks for expired transactions only periodically
+		case other.outcome == unknown, other.outcome == denied:
 			ended = other.sent.Add(transactionTimeout + hangTimeout)
 		}
 		if ended.After(at) {
@@ -157,36 +163,36 @@ func (j *journal) behindTransaction(w write, at time.Time) bool {
 	return false
 }
 
-// retries reports whether the idempotent producer still tries to write a record that it has sent before a time.
-func (j *journal) retries(before time.Time) bool {
+// isRetrying reports whether the idempotent producer is still trying to write a record that it sent before the given time.
+func (j *observations) isRetrying(before time.Time) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, w := range j.writes {
-		if w.topic == eventsTopic && w.told.IsZero() && w.sent.Before(before) {
+		if w.topic == eventsTopic && w.outcomeAt.IsZero() && w.sent.Before(before) {
 			return true
 		}
 	}
 	return false
 }
 
-func (j *journal) acknowledgedSince(t time.Time, topics ...string) bool {
+func (j *observations) acknowledgedSince(t time.Time, topics ...string) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, w := range j.writes {
-		if w.fate == acknowledged && w.sent.After(t) && slices.Contains(topics, w.topic) {
+		if w.outcome == acknowledged && w.sent.After(t) && slices.Contains(topics, w.topic) {
 			return true
 		}
 	}
 	return false
 }
 
-func (j *journal) deliver(r *kgo.Record) {
+func (j *observations) addDelivery(r *kgo.Record) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.deliveries = append(j.deliveries, delivery{value: string(r.Value), place: placeOf(r), at: time.Now()})
+	j.deliveries = append(j.deliveries, delivery{value: string(r.Value), location: locationOf(r), at: time.Now()})
 }
 
-func (j *journal) fail(err error) {
+func (j *observations) fail(err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.fault == nil {
@@ -194,7 +200,7 @@ func (j *journal) fail(err error) {
 	}
 }
 
-func (j *journal) failure() error {
+func (j *observations) failure() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.fault

@@ -8,35 +8,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// This file ties what is missing or repeated to the loss that explains it. It asks the disks and the journal, not Lockstep.
+// This file finds the lost source that explains a missing or repeated record. It takes the facts from the clusters' disks and the clients'
+// observations, and not from Lockstep.
 
-// traces are what the judge knows about a loss.
-type traces struct {
-	// lingers says that the lost cluster went on serving the clients that it had.
-	lingers bool
-	// disks has the values that were on the lost cluster when it was wiped.
-	disks map[string]bool
-	// carried has the application's offsets that both clusters had reached, by partition.
-	carried [partitions]int64
-	// unstarted has the partitions in which only the lost cluster had a start for the share group.
-	unstarted []place
+// lossSnapshot holds facts about the two clusters at the time when the source was lost, which the simulation has gathered without asking
+// Lockstep. The audit uses them to decide which missing or repeated records the loss explains.
+type lossSnapshot struct {
+	// keptServing is true if the lost cluster was only cut off from the other site, and kept serving its clients.
+	keptServing bool
+	// wipedValues holds the record values that were on the lost cluster when its disks were wiped.
+	wipedValues map[string]bool
+	// commonOffsets holds, for each partition, the application's committed offset that both clusters had reached.
+	commonOffsets [partitions]int64
+	// noShareStart lists the partitions for which only the lost cluster had a start offset of the share group.
+	noShareStart []location
 }
 
-// trace notes what the clusters have at the moment of a loss.
-func (r *run) trace(l *loss) {
-	l.lingers = r.Steps[r.step-1].Verb == "sever"
+// takeSnapshot stores in l the state of the clusters at the moment of the loss.
+func (r *run) takeSnapshot(l *loss) {
+	l.keptServing = r.Steps[r.step-1].Verb == "sever"
 	for p := range int32(partitions) {
-		l.carried[p] = min(r.old.committed()[p], r.new.committed()[p])
+		l.commonOffsets[p] = min(r.old.committedOffsets()[p], r.new.committedOffsets()[p])
 		for _, topic := range []string{eventsTopic, ordersTopic} {
 			if r.other(r.home(readersWave)).cluster.ShareStart(shareGroup, topic, p) < 0 {
-				l.unstarted = append(l.unstarted, place{topic, p, 0}.log())
+				l.noShareStart = append(l.noShareStart, location{topic, p, 0}.partitionKey())
 			}
 		}
 	}
-	r.lookAtShares(r.old, r.new)
+	r.snapshotShares(r.old, r.new)
 }
 
-// wipeDisks empties the cluster of the losses that have not been salvaged.
+// wipeDisks empties the cluster of s. It first stores the cluster's record values in each loss whose records have not been restored yet.
 func (r *run) wipeDisks(ctx context.Context, s *site) {
 	disks := map[string]bool{}
 	for _, topic := range topics() {
@@ -47,90 +49,92 @@ func (r *run) wipeDisks(ctx context.Context, s *site) {
 		}
 	}
 	for _, l := range r.losses {
-		if l.until.IsZero() && l.disks == nil {
-			l.disks = disks
+		if l.closedAt.IsZero() && l.wipedValues == nil {
+			l.wipedValues = disks
 		}
 	}
-	r.truth.wipe(ctx, s)
+	r.bounds.wipe(ctx, s)
 }
 
-// kept is the last of a partition's records that a cluster had acknowledged before its loss, and that have survived it.
-type kept struct {
-	sent time.Time // the latest
+// survivors summarises the records of one partition that were acknowledged before the source was lost, and that survived the failover. It
+// holds their latest send time and their end offset. No earlier record may be missing.
+type survivors struct {
+	sent time.Time // when the latest surviving record was sent
 	end  int64
 }
 
-// keptBy returns those for a loss. A loss takes only the end of a log, so all that was there before them has survived too.
-func (a *auditor) keptBy(l *loss, at place) kept {
-	if a.kept[l] == nil {
-		all := map[place]kept{}
-		for value, w := range a.journal.writes {
-			if w.fate != acknowledged || !w.told.Before(l.began) || a.shown[w.place] != value || a.exported[value] {
+// survivorsOf returns the summary of the records in the partition of at that survived the loss l. A loss removes only the end of a log, so
+// all earlier records must have survived too.
+func (a *auditor) survivorsOf(l *loss, at location) survivors {
+	if a.survivors[l] == nil {
+		all := map[location]survivors{}
+		for value, w := range a.observed.writes {
+			if w.outcome != acknowledged || !w.outcomeAt.Before(l.began) || a.shown[w.location] != value || a.exported[value] {
 				continue
 			}
-			k := all[w.log()]
+			k := all[w.partitionKey()]
 			k.end = max(k.end, w.offset+1)
 			if w.sent.After(k.sent) {
 				k.sent = w.sent
 			}
-			all[w.log()] = k
+			all[w.partitionKey()] = k
 		}
-		a.kept[l] = all
+		a.survivors[l] = all
 	}
-	return a.kept[l][at.log()]
+	return a.survivors[l][at.partitionKey()]
 }
 
-// log names the partition alone.
-func (p place) log() place { return place{topic: p.topic, partition: p.partition} }
+// partitionKey returns p without its offset, to identify the partition.
+func (p location) partitionKey() location { return location{topic: p.topic, partition: p.partition} }
 
-// takenBy returns the losses that can have taken a record which was complete in its partition at a time. Verdict and report must
-// leave room for that, and nothing that was sent later may have survived.
-func (a *auditor) takenBy(at place, t time.Time) (found []*loss) {
+// lossesExplaining returns the losses that can have removed a record which was completely written to its partition at the time t. The
+// verdict and the failover's report must allow for the record to be missing. Also, no record that was sent after t may have survived.
+func (a *auditor) lossesExplaining(at location, t time.Time) (found []*loss) {
 	for _, l := range a.losses {
 		room := l.covers(at.topic, t)
 		if !room && l == a.lossBefore(t) {
-			// The report's time is not about the topics that it calls whole. The rule for protected ones judges those.
-			// Nor does that time hold after a lift of which the report could not know.
-			room = slices.Contains(l.assured.Whole, at.topic) || a.liftedUnheard(l, t)
+			// The time in the report doesn't apply to topics that the report calls whole, which checkZeroLoss checks. Nor does the time
+			// apply after a lift that the report could not know about.
+			room = slices.Contains(l.reported.Whole, at.topic) || a.afterUnreportedLift(l, t)
 		}
-		if room && !slices.Contains(l.spared, at.topic) && !a.keptBy(l, at).sent.After(t) {
+		if room && !slices.Contains(l.unaffected, at.topic) && !a.survivorsOf(l, at).sent.After(t) {
 			found = append(found, l)
 		}
 	}
 	return found
 }
 
-// readBeforeLoss reports whether a loss explains that a reader has got a record which is not at that offset any more.
+// readBeforeLoss reports whether a lost source explains why a consumer has received a record that is no longer at that offset.
 func (a *auditor) readBeforeLoss(d delivery, complete time.Time) bool {
-	w := a.journal.writes[d.value]
-	return w != nil && w.fate != aborted && slices.ContainsFunc(a.takenBy(d.place, complete), func(l *loss) bool {
-		// Its producer was told the same offset, unless the record was written a second time.
-		return w.place == d.place || w.fate != acknowledged || w.told.After(l.began) || a.exported[d.value]
+	w := a.observed.writes[d.value]
+	return w != nil && w.outcome != aborted && slices.ContainsFunc(a.lossesExplaining(d.location, complete), func(l *loss) bool {
+		// The producer must have received the same offset as the consumer, unless the record was written a second time.
+		return w.location == d.location || w.outcome != acknowledged || w.outcomeAt.After(l.began) || a.exported[d.value]
 	})
 }
 
-// liftedUnheard reports whether a time lies after a lift of which a loss's report could not know.
-func (a *auditor) liftedUnheard(l *loss, t time.Time) bool {
-	return l.unheardLift && len(a.weather.between(l.heard, t, causedBy("lift", "strand"))) > 0
+// afterUnreportedLift reports whether t is after a lift that the report of the loss l could not know about.
+func (a *auditor) afterUnreportedLift(l *loss, t time.Time) bool {
+	return l.unreportedLift && len(a.disturbances.between(l.noLiftSince, t, causedBy("lift", "strand"))) > 0
 }
 
-// liftedBefore reports whether a lift may still have been in force at a loss, although the verdict had not said so yet.
+// liftedBefore reports whether a lift may have been in force when the loss l began, even if the verdict didn't show the lift yet.
 func (r *run) liftedBefore(l *loss) bool {
-	return len(r.weather.between(l.began.Add(-time.Minute), l.began, causedBy("lift", "strand"))) > 0
+	return len(r.disturbances.between(l.began.Add(-time.Minute), l.began, causedBy("lift", "strand"))) > 0
 }
 
-// repeatsExplained reports whether each further output of an input has a loss of its own, after which the application had to read
-// that input again. The outputs are in the order in which they were sent.
-func (a *auditor) repeatsExplained(input place, outputs []*write) bool {
-	in, losses := a.journal.writes[a.shown[input]], a.losses
+// repeatsExplained reports whether each repeated output for an input is explained by a separate loss, after which the application had to
+// read the input again. outputs must be sorted by the time of sending.
+func (a *auditor) repeatsExplained(input location, outputs []*write) bool {
+	in, losses := a.observed.writes[a.shown[input]], a.losses
 	for i, again := range outputs[1:] {
 		n := slices.IndexFunc(losses, func(l *loss) bool {
-			readAgain := input.offset >= l.carried[input.partition] || a.exported[in.value] || in.told.After(l.began)
+			readAgain := input.offset >= l.commonOffsets[input.partition] || a.exported[in.value] || in.outcomeAt.After(l.began)
 			if !readAgain {
 				return false
 			}
 			// The loss must lie between the two outputs: it began before the later one, and was not over before the earlier one.
-			return again.sent.After(l.began) && (l.until.IsZero() || outputs[i].sent.Before(l.until))
+			return again.sent.After(l.began) && (l.closedAt.IsZero() || outputs[i].sent.Before(l.closedAt))
 		})
 		if n < 0 {
 			return false
@@ -140,10 +144,11 @@ func (a *auditor) repeatsExplained(input place, outputs []*write) bool {
 	return true
 }
 
-// takeNotes runs around each step.
-func (r *run) takeNotes(s plot.Step) (end func(idle bool)) {
-	if !r.unsalvaged() { // otherwise members of the share group may be on both clusters
-		r.lookAtShares(r.home(readersWave))
+// trackStep is called before each step. It stores the share group's progress, and registers the step as a disturbance. The caller calls end
+// after the step.
+func (r *run) trackStep(s plot.Step) (end func(idle bool)) {
+	if !r.awaitsSalvage() { // until a loss is salvaged, the share group may have members on both clusters
+		r.snapshotShares(r.home(readersWave))
 	}
-	return r.weather.step(s)
+	return r.disturbances.beginStep(s)
 }

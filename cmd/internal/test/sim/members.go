@@ -14,25 +14,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// repeats checks that the readers get no record twice at two sites, unless something has broken. That also finds a partition
-// with two owners.
-func (a *auditor) repeats() error {
-	twice := findings{kind: "a record is read twice without a fault"}
-	got := map[place]delivery{}
-	for _, d := range a.journal.deliveries {
-		switch first := got[d.place]; {
+// checkRepeats checks that, with two sites, the consumer group receives no record twice unless there was a fault. This also detects a
+// partition that is assigned to two members.
+func (a *auditor) checkRepeats() error {
+	twice := violations{kind: "a record is read twice without a fault"}
+	got := map[location]delivery{}
+	for _, d := range a.observed.deliveries {
+		switch first := got[d.location]; {
 		case !a.Has("sites") || first.value != d.value:
-		case len(a.weather.between(first.at.Add(-recovery), d.at, anyFault)) > 0:
+		case len(a.disturbances.between(first.at.Add(-recoveryTime), d.at, anyFault)) > 0:
 			a.excuses["the readers have got a record again after a fault"]++
 		default:
-			twice.add("%s at %v was read at %s and at %s", d.value, d.place, clock(first.at), clock(d.at))
+			twice.add("%s at %v was read at %s and at %s", d.value, d.location, formatTime(first.at), formatTime(d.at))
 		}
-		got[d.place] = d
+		got[d.location] = d
 	}
 	return twice.err()
 }
 
-// staticMember is the only one of its group, and sends each request by hand.
+// staticMember is a static group member that is alone in its group, and sends raw group requests. It tests that membership and fencing
+// survive a planned switch.
 type staticMember struct {
 	cl         *kgo.Client
 	group, id  string
@@ -62,8 +63,8 @@ func (m *staticMember) join(ctx context.Context) error {
 	return kerr.ErrorForCode(synced.ErrorCode)
 }
 
-// expect sends a heartbeat for a generation.
-func (m *staticMember) expect(ctx context.Context, generation int32, want error, otherwise string) error {
+// expectHeartbeat sends a heartbeat with the given group generation. Unless the result is want, it returns a failure of the kind otherwise.
+func (m *staticMember) expectHeartbeat(ctx context.Context, generation int32, want error, otherwise string) error {
 	a, err := (&kmsg.HeartbeatRequest{
 		Group:      m.group,
 		MemberID:   m.id,
@@ -79,32 +80,34 @@ func (m *staticMember) expect(ctx context.Context, generation int32, want error,
 	return nil
 }
 
-// withStaticMember takes one through a planned switch. It must stay a member, while its zombie and its successor are treated as on
-// one cluster.
+// withStaticMember calls move, which runs a planned switch, while a static member is in a group. The member must still be in the group
+// afterwards. As on a single cluster, its earlier group generation must be rejected, and a successor with the same instance id must fence
+// it.
 func (r *run) withStaticMember(ctx context.Context, move func() error) error {
 	if !r.Has("sites") {
 		return move()
 	}
-	first := staticMember{cl: r.crowd.client("reader-1"), group: fmt.Sprint("lock-", time.Now().UnixMilli())}
+	first := staticMember{cl: r.workload.client("reader-1"), group: fmt.Sprint("lock-", time.Now().UnixMilli())}
 	defer first.cl.Close()
 	second := first
-	// It joins twice, so that there is an earlier generation. The balancer may not know yet that the instances are ready.
+	// The member joins twice, so that an earlier group generation exists. The joins are retried, because the load balancer may not have
+	// noticed yet that the instances are ready.
 	if err := plot.Poll(ctx, 100*time.Millisecond, func() error { return cmp.Or(first.join(ctx), first.join(ctx)) }); err != nil {
 		return plot.Faultf("a member can't join although all is well", "%v", err)
 	}
 	if err := move(); err != nil {
 		return err
 	}
-	defer func() { // otherwise its session ends it
+	defer func() { // if leaving fails, the member's session expires
 		_, _ = (&kmsg.LeaveGroupRequest{
 			Group:   second.group,
 			Members: []kmsg.LeaveGroupRequestMember{{MemberID: second.id}},
 		}).RequestWith(ctx, second.cl)
 	}()
 	return cmp.Or(
-		first.expect(ctx, first.generation, nil, "a planned switch evicts a member"),
-		first.expect(ctx, first.generation-1, kerr.IllegalGeneration, "a zombie is not fenced after a switch"),
+		first.expectHeartbeat(ctx, first.generation, nil, "a planned switch evicts a member"),
+		first.expectHeartbeat(ctx, first.generation-1, kerr.IllegalGeneration, "a zombie is not fenced after a switch"),
 		second.join(ctx),
-		first.expect(ctx, first.generation, kerr.FencedInstanceID, "a static member's successor does not fence it"),
+		first.expectHeartbeat(ctx, first.generation, kerr.FencedInstanceID, "a static member's successor does not fence it"),
 	)
 }

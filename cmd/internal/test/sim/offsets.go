@@ -14,79 +14,82 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// These are the offsets that must not go back.
+// These are the kinds of offsets that must not decrease.
 const (
 	highWatermark = "the high watermark"
 	stableOffset  = "the last stable offset"
-	ownOffset     = "the application's committed offset"
+	appOffset     = "the application's committed offset"
 	position      = "a consumer's position"
 )
 
-// fall is an offset that has gone back for a client.
-type fall struct {
+// regression describes a case in which a client saw an offset decrease, such as a high watermark or a committed offset. The audit accepts
+// it only if a lost source explains it.
+type regression struct {
 	what      string
 	from      int64
-	to        place
-	since, at time.Time // when the client asked for the higher one, and when it got the lower one
+	to        location
+	since, at time.Time // when the client requested the higher offset, and when it received the lower offset
 }
 
-func (f fall) String() string {
-	return fmt.Sprintf("%s falls from %d to %v between %s and %s", f.what, f.from, f.to, clock(f.since), clock(f.at))
+func (f regression) String() string {
+	return fmt.Sprintf("%s falls from %d to %v between %s and %s", f.what, f.from, f.to, formatTime(f.since), formatTime(f.at))
 }
 
-// falls is safe for concurrent use.
-type falls struct {
+// regressionList collects the cases in which a client saw an offset decrease, for the final audit. It is safe for concurrent use.
+// +crowd.watch/key key identifies one kind of offset in one partition, to look up the last value that the monitor received.
+type regressionList struct {
 	mu  sync.Mutex
-	all []fall
+	all []regression
 }
 
-func (f *falls) add(x fall) {
+func (f *regressionList) add(x regression) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.all = append(f.all, x)
 }
 
-// watch asks for one kind of offset again and again, as a lag monitor does. It has the id of a client, so that it moves with that.
-func (c *crowd) watch(ctx context.Context, name string, rnd *rand.Rand, kinds ...string) {
+// monitorOffsets requests the given kinds of offsets repeatedly, as a lag monitor does, and stores each decrease. It uses the client id of
+// another client, so that it moves in the same wave as that client.
+func (c *workload) monitorOffsets(ctx context.Context, name string, rnd *rand.Rand, kinds ...string) {
 	cl := c.client(name)
 	defer cl.Close()
 	type key struct {
 		what string
-		place
+		location
 	}
-	last := map[key]fall{}
-	for c.pause(rnd) {
-		what, asked := kinds[rnd.IntN(len(kinds))], time.Now()
-		for _, at := range askOffsets(ctx, cl, what) {
-			k := key{what, at.log()}
-			if f, told := last[k]; told && at.offset < f.from {
+	last := map[key]regression{}
+	for c.randomDelay(rnd) {
+		what, requested := kinds[rnd.IntN(len(kinds))], time.Now()
+		for _, at := range fetchOffsets(ctx, cl, what) {
+			k := key{what, at.partitionKey()}
+			if f, seen := last[k]; seen && at.offset < f.from {
 				f.to, f.at = at, time.Now()
-				c.falls.add(f)
+				c.regressions.add(f)
 			}
-			last[k] = fall{what: what, from: at.offset, since: asked}
+			last[k] = regression{what: what, from: at.offset, since: requested}
 		}
 	}
 }
 
-// askOffsets returns those that it was told without an error.
-func askOffsets(ctx context.Context, cl *kgo.Client, what string) (told []place) {
+// fetchOffsets requests one kind of offset, and returns the offsets of the partitions that had no error.
+func fetchOffsets(ctx context.Context, cl *kgo.Client, what string) (offsets []location) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if what == ownOffset {
+	if what == appOffset {
 		q := kmsg.NewPtrOffsetFetchRequest()
 		q.Group = applicationGroup
-		answer, err := q.RequestWith(ctx, cl)
-		if err != nil || answer.ErrorCode != 0 {
+		resp, err := q.RequestWith(ctx, cl)
+		if err != nil || resp.ErrorCode != 0 {
 			return nil
 		}
-		for _, t := range answer.Topics {
+		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
 				if p.ErrorCode == 0 {
-					told = append(told, place{t.Topic, p.Partition, p.Offset})
+					offsets = append(offsets, location{t.Topic, p.Partition, p.Offset})
 				}
 			}
 		}
-		return told
+		return offsets
 	}
 	q := kmsg.NewPtrListOffsetsRequest()
 	if what == stableOffset {
@@ -106,48 +109,49 @@ func askOffsets(ctx context.Context, cl *kgo.Client, what string) (told []place)
 		for _, t := range shard.Resp.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range t.Partitions {
 				if p.ErrorCode == 0 {
-					told = append(told, place{t.Topic, p.Partition, p.Offset})
+					offsets = append(offsets, location{t.Topic, p.Partition, p.Offset})
 				}
 			}
 		}
 	}
-	return told
+	return offsets
 }
 
-// noteCut notes an error of a poll if it tells of a cut, and reports whether it does.
-func (c *crowd) noteCut(name string, err error) bool {
-	cut, ok := errors.AsType[*kgo.ErrDataLoss](err)
+// trackTruncation reports whether a poll's error says that the log was truncated. If so, it stores the decrease of the consumer's position.
+func (c *workload) trackTruncation(name string, err error) bool {
+	dataLoss, ok := errors.AsType[*kgo.ErrDataLoss](err)
 	if ok {
-		c.Note("%s: %v", name, err)
-		c.falls.add(fall{what: position, from: cut.ConsumedTo, to: place{cut.Topic, cut.Partition, cut.ResetTo}, at: time.Now()})
+		c.Logf("%s: %v", name, err)
+		c.regressions.add(regression{what: position, from: dataLoss.ConsumedTo, to: location{dataLoss.Topic, dataLoss.Partition, dataLoss.ResetTo}, at: time.Now()})
 	}
 	return ok
 }
 
-// offsets checks that an offset goes back only at a loss, and only as far as that has taken records.
-func (a *auditor) offsets() error {
-	a.falls.mu.Lock()
-	defer a.falls.mu.Unlock()
-	needless := findings{kind: "an offset goes back although nothing was lost"}
-	deep := findings{kind: "an offset goes back further than the loss"}
-	for _, f := range a.falls.all {
+// checkOffsets checks that offsets have decreased only when a source was lost, and only by the records that were lost.
+func (a *auditor) checkOffsets() error {
+	a.regressions.mu.Lock()
+	defer a.regressions.mu.Unlock()
+	needless := violations{kind: "an offset goes back although nothing was lost"}
+	deep := violations{kind: "an offset goes back further than the loss"}
+	for _, f := range a.regressions.all {
 		across := slices.DeleteFunc(slices.Clone(a.losses), func(l *loss) bool {
 			switch {
 			case f.at.Before(l.began):
 				return true // The offset went back before this loss.
-			case !l.until.IsZero() && f.since.After(l.until):
-				return true // The client asked for the higher offset when the lost cluster no longer took writes.
-			case !l.lingers && f.since.After(l.left):
-				return true // It asked after the clients had left the lost cluster, which served none of them any more.
+			case !l.closedAt.IsZero() && f.since.After(l.closedAt):
+				return true // The client requested the higher offset after the lost cluster had stopped accepting writes.
+			case !l.keptServing && f.since.After(l.movedAt):
+				// The client requested the higher offset after the move, when the lost cluster no longer served any client.
+				return true
 			}
 			return false
 		})
 		explains := func(l *loss) bool {
-			if f.what == ownOffset {
-				// A committed offset may also go back to the one that both clusters had reached.
-				return f.to.offset >= min(l.carried[f.to.partition], a.keptBy(l, f.to).end)
+			if f.what == appOffset {
+				// A committed offset may also go back to the committed offset that both clusters had reached.
+				return f.to.offset >= min(l.commonOffsets[f.to.partition], a.survivorsOf(l, f.to).end)
 			}
-			return f.to.offset >= a.keptBy(l, f.to).end
+			return f.to.offset >= a.survivorsOf(l, f.to).end
 		}
 		switch {
 		case slices.ContainsFunc(across, explains):
@@ -155,7 +159,7 @@ func (a *auditor) offsets() error {
 		case len(across) == 0:
 			needless.add("%v", f)
 		default:
-			deep.add("%v; %s", f, a.said())
+			deep.add("%v; %s", f, a.describeLosses())
 		}
 	}
 	return cmp.Or(needless.err(), deep.err())

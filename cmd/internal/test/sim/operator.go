@@ -15,108 +15,116 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// These types have the parts of Lockstep's JSON that an operator reads. They are not Lockstep's own, so that a change
-// of its types can't change what is checked.
+// These types decode the parts of Lockstep's JSON output that an operator reads. They are separate from Lockstep's own types, so that a
+// change to those types can't change what is checked.
 type (
+	// verdict is the decoded JSON of an instance's verdict: whether a failover is possible, what it would lose, and which problems exist.
 	verdict struct {
 		At          time.Time
 		State, Text string
 		Command     string
 		Next        struct{ Text, Command string }
-		figures
+		verdictBounds
 		Mirrors []struct {
 			Name string
-			figures
+			verdictBounds
 		}
-		ZeroLoss protection `json:"zero_loss"`
+		ZeroLoss verdictZeroLoss `json:"zero_loss"`
 		Troubles []struct {
 			Kind, Title, Cause, Remedy, Command string
 			Blocks                              bool
 			Where                               []string
 		}
 	}
-	gates struct {
+	// checkResult is the decoded JSON output of `lockstep switch --check`: whether a switch is ready, and the result of each gate.
+	checkResult struct {
 		Ready   bool
 		Verdict string
 		Gates   []struct{ Name, Level, Text, Remedy string }
 	}
-	report struct {
+	// switchReport is the decoded JSON output of `lockstep switch`: how the switch ended, and which records may be missing.
+	switchReport struct {
 		State, Outcome, Why, Data string
 		Warnings                  []string
-		ZeroLoss                  assurance `json:"zero_loss"`
+		ZeroLoss                  reportZeroLoss `json:"zero_loss"`
 	}
 )
 
-// copied returns the time up to which a green verdict promises a copy.
-func (v verdict) copied() time.Time {
+// copiedUntil returns the time up to which a green verdict guarantees that all records are copied.
+func (v verdict) copiedUntil() time.Time {
 	if v.LossSeconds < 0 {
 		return time.Time{}
 	}
 	return v.ago(v.LossSeconds)
 }
 
-// output is what a command has printed.
-type output struct {
+// commandOutput holds what a Lockstep command has printed, and its exit code.
+type commandOutput struct {
 	stdout, stderr string
 	code           int
 }
 
-func (o output) String() string { return strings.Join(strings.Fields(o.stdout+" "+o.stderr), " ") }
+func (o commandOutput) String() string {
+	return strings.Join(strings.Fields(o.stdout+" "+o.stderr), " ")
+}
 
 // shell runs a command in the folder of an instance.
-func (r *run) shell(ctx context.Context, at *instance, line string) (o output) {
-	o.stdout, o.stderr, o.code = r.w.Shell(ctx, r.terminal, at.dir, line)
+func (r *run) shell(ctx context.Context, at *instance, line string) (o commandOutput) {
+	o.stdout, o.stderr, o.code = r.w.Shell(ctx, r.operatorHost, at.dir, line)
 	return o
 }
 
-// operate runs a command that changes something, and notes it.
-func (r *run) operate(ctx context.Context, at *instance, line string) output {
-	if strings.HasPrefix(line, "lockstep ledger ") { // a second one would fence the first, and ask to be run again
-		if r.ledgerWork.Acquire(ctx) != nil {
-			return output{stderr: "interrupted before it began", code: 1}
+// operate runs a command that changes something, and logs and counts the command.
+func (r *run) operate(ctx context.Context, at *instance, line string) commandOutput {
+	if strings.HasPrefix(line, "lockstep ledger ") {
+		// A concurrent ledger command would fence the first, which would then have to be run again.
+		if r.ledgerLock.Acquire(ctx) != nil {
+			return commandOutput{stderr: "interrupted before it began", code: 1}
 		}
-		defer r.ledgerWork.Release()
+		defer r.ledgerLock.Release()
 	}
 	out := r.shell(ctx, at, line)
-	r.Note("at %s, `%s` has the exit code %d: %.500s", at.name, line, out.code, out)
+	r.Logf("at %s, `%s` has the exit code %d: %.500s", at.name, line, out.code, out)
 	verb, _, _ := strings.Cut(strings.TrimPrefix(line, "lockstep "), " --")
 	r.Count(plot.Commands, verb, 1)
 	return out
 }
 
 func (r *run) verdictAt(ctx context.Context, i *instance) (v verdict, err error) {
-	err = i.get(ctx, r.terminal, 10*time.Second, "/v1/verdict", &v)
+	err = i.get(ctx, r.operatorHost, 10*time.Second, "/v1/verdict", &v)
 	if err == nil {
-		r.holdBounds(ctx, i, v)
+		r.checkBounds(ctx, i, v)
 	}
 	for _, t := range v.Troubles {
-		if t.Kind == needs.KindRefused || t.Kind == needs.KindUnmet { // the operator would otherwise wait until it has passed
-			r.journal.fail(plot.Faultf("a false alarm about the clients", "%s says: %s", i.name, t.Cause))
+		if t.Kind == needs.KindRefused || t.Kind == needs.KindUnmet {
+			// Fail at once, because the operator would otherwise just wait until the alarm has gone.
+			r.observed.fail(plot.Faultf("a false alarm about the clients", "%s says: %s", i.name, t.Cause))
 		}
 	}
 	return v, err
 }
 
-// complaint is a trouble, or a gate that says no, with the site at which its commands are to be run.
-type complaint struct {
+// blocker is a reason why the installation is not ready: a problem in a verdict, or a gate that refuses a switch. It includes the site at
+// which the simulated operator must run the suggested commands.
+type blocker struct {
 	at         *site
 	kind, text string
 }
 
-// cures returns the commands in a complaint that change something, and that this operator is willing to run. It never
-// forces a switch, gives up a source that answers, deletes a topic, or forgets an instance that will be back.
-func (c complaint) cures() (lines []string) {
+// remedyCommands returns the commands in the blocker's text that change something, and that the simulated operator is willing to run. The
+// operator never forces a switch, gives up a source that responds, deletes a topic, or forgets an instance that will return.
+func (c blocker) remedyCommands() (lines []string) {
 	for _, m := range regexp.MustCompile("`(lockstep (?:failback|recopy|start|resume|recover|groups sync|ledger)[^`]*)`").FindAllStringSubmatch(c.text, -1) {
 		lines = append(lines, m[1])
 	}
 	return lines
 }
 
-// complaints returns all that keeps the installation from being ready for a failover, and for a switch.
-func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
+// findBlockers returns everything that keeps the installation from being ready for a failover and for a switch.
+func (r *run) findBlockers(ctx context.Context) (all []blocker, _ error) {
 	follower := r.other(r.inUse())
 	for _, i := range slices.Concat(r.new.instances, r.old.instances) {
-		if err := i.get(ctx, r.terminal, 10*time.Second, "/readyz", nil); err != nil {
+		if err := i.get(ctx, r.operatorHost, 10*time.Second, "/readyz", nil); err != nil {
 			return nil, plot.Faultf("an instance never gets ready again", "%v", err)
 		}
 		v, err := r.verdictAt(ctx, i)
@@ -125,31 +133,32 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 		}
 		before := len(all)
 		for _, t := range v.Troubles {
-			if r.mustMend(t.Blocks, t.Kind, t.Command) {
-				all = append(all, complaint{
+			if r.needsAction(t.Blocks, t.Kind, t.Command) {
+				all = append(all, blocker{
 					i.site, t.Kind, fmt.Sprintf("%s says: %s: %s. `%s` %s", i.name, t.Title, t.Cause, t.Command, t.Remedy),
 				})
 			}
 		}
 		if v.Command == "lockstep failback --all" {
-			all = append(all, complaint{i.site, "it waits for a failback", i.name + " says: " + v.Text + ". `" + v.Command + "`"})
+			all = append(all, blocker{i.site, "it waits for a failback", i.name + " says: " + v.Text + ". `" + v.Command + "`"})
 		}
 		switch {
 		case i.site != follower && !r.Has("sites"):
 		case v.State == "ready":
-			r.copied = v.copied()
+			r.copiedUntil = v.copiedUntil()
 		case len(all) == before:
-			all = append(all, complaint{i.site, "the verdict is " + v.State, i.name + " says: " + v.Text})
+			all = append(all, blocker{i.site, "the verdict is " + v.State, i.name + " says: " + v.Text})
 		}
 	}
 	if len(follower.instances) == 0 {
 		return all, nil // No instance copies into the other cluster, so there is no switch to check.
 	}
 	if len(all) > 0 && time.Now().Unix()%4 > 0 {
-		return all, nil // A check costs far more than a verdict, so it runs only now and then while the verdicts complain.
+		// A switch's check costs far more than a verdict, so it runs only occasionally while the verdicts show problems.
+		return all, nil
 	}
 
-	var g gates
+	var g checkResult
 	out := r.shell(ctx, r.new.instances[0], r.switchLine()+" --check")
 	if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
 		return nil, plot.Faultf("the check gives no answer", "%v", out)
@@ -160,14 +169,14 @@ func (r *run) complaints(ctx context.Context) (all []complaint, _ error) {
 			if strings.Contains(g.Remedy, r.old.address+":"+adminPort) {
 				at = r.old
 			}
-			all = append(all, complaint{at, "gate " + g.Name, g.Text + ". " + g.Remedy})
+			all = append(all, blocker{at, "gate " + g.Name, g.Text + ". " + g.Remedy})
 		}
 	}
 	return all, nil
 }
 
-// mustMend reports whether the operator has to act on a trouble of the verdict.
-func (r *run) mustMend(blocks bool, kind, command string) bool {
+// needsAction reports whether the operator has to act on a problem that the verdict shows.
+func (r *run) needsAction(blocks bool, kind, command string) bool {
 	if blocks || kind == "unprotected" {
 		return true
 	}
@@ -175,25 +184,25 @@ func (r *run) mustMend(blocks bool, kind, command string) bool {
 	return strings.HasPrefix(command, "lockstep recopy ") && !r.onNew
 }
 
-// settle ends the faults, follows advice until nothing is left to complain of, and fetches what a lost source has kept.
+// settle ends all faults, follows Lockstep's advice until no blocker is left, and restores the records that only a lost source has.
 func (r *run) settle(ctx context.Context, s plot.Step) error {
 	if err := errors.Join(r.mend(ctx, s), r.awaitAttempt(ctx)); err != nil {
 		return err
 	}
-	followed := advice{}
+	followed := triedCommands{}
 	err := plot.Poll(ctx, time.Second, func() error {
-		if err := r.journal.failure(); err != nil {
+		if err := r.observed.failure(); err != nil {
 			return plot.Final(err)
 		}
-		complaints, err := r.complaints(ctx)
-		if err != nil || len(complaints) == 0 {
+		blockers, err := r.findBlockers(ctx)
+		if err != nil || len(blockers) == 0 {
 			return err
 		}
-		if err := r.follow(ctx, followed, complaints); err != nil {
+		if err := r.followAdvice(ctx, followed, blockers); err != nil {
 			return plot.Final(err)
 		}
 		var kinds, texts []string
-		for _, c := range complaints {
+		for _, c := range blockers {
 			kinds, texts = append(kinds, c.kind), append(texts, c.text)
 		}
 		slices.Sort(kinds)
@@ -202,14 +211,15 @@ func (r *run) settle(ctx context.Context, s plot.Step) error {
 	if err != nil {
 		return err
 	}
-	r.other(r.inUse()).shunned.Store(false) // its status may have told of the failover too briefly to be seen
+	// the site's status may have shown the failover too briefly for the health check to notice
+	r.other(r.inUse()).unrouted.Store(false)
 	return r.salvage(ctx)
 }
 
 func (r *run) switchLine() string {
-	line := "lockstep switch --mirror " + r.next() + " --json"
+	line := "lockstep switch --mirror " + r.nextWave() + " --json"
 	if r.Has("sites") {
-		return line + " --to " + r.other(r.home(r.next())).name
+		return line + " --to " + r.other(r.home(r.nextWave())).name
 	}
 	if r.onNew {
 		line += " --back"
@@ -217,101 +227,104 @@ func (r *run) switchLine() string {
 	return line
 }
 
-// trySwitch runs a switch. If that prints no report, the one returned has the output as its reason.
-func (r *run) trySwitch(ctx context.Context, at *instance, line string) (rep report) {
-	r.crowd.hurry(400 * time.Millisecond)
+// trySwitch runs a switch command, and returns its report. If the command prints no report, the result has the command's output in Why.
+func (r *run) trySwitch(ctx context.Context, at *instance, line string) (rep switchReport) {
+	r.workload.speedUp(400 * time.Millisecond)
 	out := r.shell(ctx, at, line)
 	if json.Unmarshal([]byte(out.stdout), &rep) != nil {
 		rep.Outcome, rep.Why = "no report", out.String()
 	}
-	r.Note("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
+	r.Logf("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
 	r.Count(plot.Commands,
 		strings.Replace(strings.TrimPrefix(line, "lockstep "), " --mirror "+mirrorName+" --json", "", 1)+": "+rep.Outcome, 1)
-	r.hasty.hears(at, rep, out.stdout)
+	r.hasty.onSwitchReport(at, rep, out.stdout)
 	return rep
 }
 
-// switchOver moves the clients to the other cluster, once all is well.
+// switchOver waits until the installation is healthy, and then moves the clients to the other cluster with a planned switch.
 func (r *run) switchOver(ctx context.Context, s plot.Step) error {
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	if r.onNew && !r.goesBack() {
-		return errIdle
+	if r.onNew && !r.mirrorsBack() {
+		return errNothingToDo
 	}
 	began := time.Now()
-	err := r.withStaticMember(ctx, func() error { return r.switchAsPromised(ctx, r.new.instances[0], r.switchLine()) })
+	err := r.withStaticMember(ctx, func() error { return r.switchWhenReady(ctx, r.new.instances[0], r.switchLine()) })
 	if err != nil && r.ledgerMovedAround(began) {
 		return r.awaitDisturbedSwitch(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	r.arrived(r.next())
+	r.markSwitched(r.nextWave())
 	return nil
 }
 
-// beginSwitch gives the command, and lets the history go on.
+// beginSwitch starts a switch in the background, so that the next steps run during the switch.
 func (r *run) beginSwitch(ctx context.Context, s plot.Step) error {
 	if err := r.awaitAttempt(ctx); err != nil {
 		return err
 	}
-	at := r.new.awake()
+	at := r.new.activeInstance()
 	switch {
 	case at == nil:
-		return errIdle // No instance at the new site could take the command.
-	case r.onNew && !r.goesBack():
-		return errIdle // Nothing keeps the old cluster in step, so the clients can't go back.
-	case r.unsalvaged():
-		return errIdle // The operator has yet to fetch the records that the last loss has left behind.
+		return errNothingToDo // No instance at the new site could take the command.
+	case r.onNew && !r.mirrorsBack():
+		return errNothingToDo // Nothing mirrors into the old cluster, so the clients can't move back.
+	case r.awaitsSalvage():
+		return errNothingToDo // The operator has not yet restored the records that the last loss left behind.
 	}
 	line := r.switchLine()
-	awaited := r.step < len(r.Steps) && r.Steps[r.step].Verb == "pointed" // that step needs an attempt that gets to its decision
-	r.attempted, r.attemptOf = true, r.next()
+	// the step "pointed" needs a switch that reaches its decision
+	awaited := r.step < len(r.Steps) && r.Steps[r.step].Verb == "pointed"
+	r.attemptPending, r.attemptOf = true, r.nextWave()
 	r.attempt.Go(func() {
-		ctx, cancel := context.WithTimeout(r.crowd.producing, time.Minute) // the operator presses Ctrl-C then
+		ctx, cancel := context.WithTimeout(r.workload.producing, time.Minute) // after a minute, the operator presses Ctrl-C
 		defer cancel()
 		for again := true; again; {
 			began := time.Now()
 			rep := r.trySwitch(ctx, at, line)
-			again = awaited && r.waitedForAClient(began, rep) && backoff.Sleep(ctx, time.Second)
+			again = awaited && r.excuseOpenTxn(began, rep) && backoff.Sleep(ctx, time.Second)
 		}
 	})
 	backoff.Sleep(ctx, millis(s.Number(0)))
 	return nil
 }
 
-// pointed fails unless it gets there, so that a history which is about that state can't pass without it.
+// pointed waits until the background switch has decided to move the clients, but has not yet failed the partitions over. It fails if it
+// never sees this state, so that a history that tests the state can't pass without reaching it.
 func (r *run) pointed(ctx context.Context, _ plot.Step) error {
-	at := r.new.awake()
+	at := r.new.activeInstance()
 	for limit := time.Now().Add(time.Minute); at != nil && time.Now().Before(limit) && backoff.Sleep(ctx, time.Millisecond); {
 		var rep struct{ Doing string }
-		if at.get(ctx, r.terminal, time.Second, "/v1/switch?mirror="+r.attemptOf, &rep) == nil && rep.Doing == "open" {
+		if at.get(ctx, r.operatorHost, time.Second, "/v1/switch?mirror="+r.attemptOf, &rep) == nil && rep.Doing == "open" {
 			return nil
 		}
 	}
 	return plot.Faultf("a switch leaves no stop for after its decision", "its report has never said so")
 }
 
-// awaitAttempt finds out how a switch has ended that ran beside the steps. That needs a healthy installation.
+// awaitAttempt waits for the switch that beginSwitch has started, if any, and finds out which cluster the clients use. This needs a healthy
+// installation, so awaitAttempt ends all faults.
 func (r *run) awaitAttempt(ctx context.Context) error {
-	if !r.attempted {
+	if !r.attemptPending {
 		return nil
 	}
 	r.attempt.Wait()
 	if err := r.mend(ctx, plot.Step{}); err != nil {
 		return err
 	}
-	r.attempted = false
-	backoff.Sleep(ctx, 3*time.Second) // the command may have been held back until now
+	r.attemptPending = false
+	backoff.Sleep(ctx, 3*time.Second) // a fault may have delayed the command until now
 	return plot.Poll(ctx, time.Second, func() error {
-		var rep report
-		if err := r.new.instances[0].get(ctx, r.terminal, 10*time.Second, "/v1/switch?mirror="+r.attemptOf, &rep); errors.Is(err, plot.ErrNotFound) {
+		var rep switchReport
+		if err := r.new.instances[0].get(ctx, r.operatorHost, 10*time.Second, "/v1/switch?mirror="+r.attemptOf, &rep); errors.Is(err, plot.ErrNotFound) {
 			return nil
 		} else if err != nil || rep.Outcome == "running" {
 			return plot.Faultf("a switch never ends", "it stays %s: %s %v", rep.State, rep.Why, err)
 		}
-		r.Note("the state is %s: %s", rep.State, rep.Why)
+		r.Logf("the state is %s: %s", rep.State, rep.Why)
 		if r.Has("sites") {
 			return r.findClients(ctx)
 		}
@@ -320,23 +333,23 @@ func (r *run) awaitAttempt(ctx context.Context) error {
 	})
 }
 
-// pause stops the copy of a topic. The operator resumes it when the verdict says so.
+// pause pauses the mirroring of a topic. The operator resumes it when the verdict suggests that.
 func (r *run) pause(ctx context.Context, s plot.Step) error {
-	at := r.other(r.inUse()).awake()
-	if at == nil || r.attempted {
-		return errIdle
+	at := r.other(r.inUse()).activeInstance()
+	if at == nil || r.attemptPending {
+		return errNothingToDo
 	}
 	r.operate(ctx, at, "lockstep pause --timeout 5s --topic "+s.Args[0])
 	return nil
 }
 
-// detach ends a migration while the clients go on through Lockstep.
+// detach ends a migration with `lockstep detach`, while the clients still connect through Lockstep.
 func (r *run) detach(ctx context.Context, s plot.Step) error {
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	if !r.onNew || r.goesBack() || !r.Has("same") || r.detached {
-		return errIdle
+	if !r.onNew || r.mirrorsBack() || !r.Has("same") || r.detached {
+		return errNothingToDo
 	}
 	v, err := r.verdictAt(ctx, r.new.instances[0])
 	if err != nil {
@@ -347,7 +360,7 @@ func (r *run) detach(ctx context.Context, s plot.Step) error {
 			r.shifted = slices.ContainsFunc(t.Where, func(p string) bool { return strings.HasPrefix(p, eventsTopic+"-") })
 		}
 	}
-	r.crowd.hurry(time.Second)
+	r.workload.speedUp(time.Second)
 	out := r.operate(ctx, r.new.instances[0], "lockstep detach --all")
 	r.detached = out.code == 0
 	if !r.detached {
@@ -368,26 +381,26 @@ func (r *run) drill(ctx context.Context, s plot.Step) error {
 		return err
 	}
 	line := "lockstep drill --topic " + eventsTopic
-	if r.homeOf(ordersTopic) == r.inUse() { // otherwise it is copied in the other direction
+	if r.homeOf(ordersTopic) == r.inUse() { // otherwise the topic is mirrored in the opposite direction
 		line += " --topic " + ordersTopic
 	}
-	return r.assure(ctx, s, line)
+	return r.runTestCommand(ctx, s, line)
 }
 
 func (r *run) verify(ctx context.Context, s plot.Step) error {
-	return r.assure(ctx, s, "lockstep verify")
+	return r.runTestCommand(ctx, s, "lockstep verify")
 }
 
-// assure runs a command that tests the cluster that follows, once all is well.
-func (r *run) assure(ctx context.Context, s plot.Step, line string) error {
+// runTestCommand waits until the installation is healthy, and then runs a command that tests the destination. The command must succeed.
+func (r *run) runTestCommand(ctx context.Context, s plot.Step, line string) error {
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	at := r.other(r.inUse()).awake()
+	at := r.other(r.inUse()).activeInstance()
 	if at == nil {
-		return errIdle
+		return errNothingToDo
 	}
-	r.crowd.hurry(200 * time.Millisecond)
+	r.workload.speedUp(200 * time.Millisecond)
 	if out := r.operate(ctx, at, line); out.code != 0 {
 		return plot.Faultf("`"+s.Verb+"` fails although all is well", "%v", out)
 	}

@@ -14,7 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
-// The places. Clients and the operator stand outside of both sites, so they outlive either.
+// These are the locations in the simulated network. The clients and the operator are outside both sites, so they survive the loss of either
+// site.
 const (
 	oldSite = "old"
 	newSite = "new"
@@ -28,30 +29,32 @@ const (
 	adminPort  = "9644"
 )
 
-// site is a cluster with the instances in front of it, and their load balancer.
+// site is one simulated site: a cluster, the Lockstep instances in front of it, and their load balancer.
 type site struct {
-	name      string
-	address   string // of the balancer
-	cluster   *world.Cluster
-	balancer  *simnet.Balancer
-	instances []*instance
-	topicKeys string // what the operator has added to the key topics
-	lost      bool
-	unmoved   bool        // its ledger has the former name
-	shunned   atomic.Bool // the operator has taken its instances out of the clients' address, until they know of the failover
+	name         string
+	address      string // the load balancer's address
+	cluster      *world.Cluster
+	balancer     *simnet.Balancer
+	instances    []*instance
+	topicKeys    string // the YAML that the operator has added under the configuration key topics
+	lost         bool
+	legacyLedger bool // the site's ledger topic still has its former name
+	// unrouted is true while the operator keeps the site's instances out of the load balancer, until one of them reports the failover.
+	unrouted atomic.Bool
 }
 
-// instance is a `lockstep serve`, whether it runs or not.
+// instance is one simulated Lockstep process, `lockstep serve`, with its address and folder. The value persists while the steps kill,
+// freeze and restart the process.
 type instance struct {
 	site          *site
 	node          *world.Node
 	name, ip, dir string
-	running       *world.Instance // nil while it is down
-	thaw          *time.Timer     // set if it has been frozen
-	thawAt        time.Time
+	running       *world.Instance // nil while the instance is down
+	resumeTimer   *time.Timer     // set if the instance has been frozen
+	resumeAt      time.Time
 }
 
-// install builds both sites, as the setting says.
+// install builds both sites according to the history's setting.
 func (r *run) install() {
 	p := world.Plan{Shape: world.Alone, Brokers: 1, Balanced: true, Dir: r.dir, Mirrors: []world.Mirror{{Name: mirrorName}}}
 	each := 1
@@ -59,7 +62,7 @@ func (r *run) install() {
 		each = 2
 	}
 	p.Instances[1] = instanceNames()[:each]
-	if r.goesBack() {
+	if r.mirrorsBack() {
 		p.Shape, p.Instances[0] = world.WithPeer, instanceNames()[2:2+each]
 	}
 	if r.Has("sites") {
@@ -73,7 +76,7 @@ func (r *run) install() {
 	}
 	in := r.w.Install(p)
 	r.old, r.new = r.siteAt(in.Sites[0]), r.siteAt(in.Sites[1])
-	r.inheritLedger(r.new)
+	r.createLegacyLedger(r.new)
 }
 
 func (r *run) siteAt(built *world.Site) *site {
@@ -85,10 +88,10 @@ func (r *run) siteAt(built *world.Site) *site {
 	return s
 }
 
-// configure writes an instance's file.
+// configure writes an instance's configuration file.
 func (r *run) configure(i *instance) error {
 	keys := `topics: {include: [".*"], delete_after: 7d` + i.site.topicKeys + "}" + r.zeroLossKey()
-	if r.divided {
+	if r.wavesEnabled {
 		keys += ", " + wavesKey
 	}
 	if i.site == r.new && r.Has("same") && !r.Has("sites") {
@@ -99,37 +102,37 @@ func (r *run) configure(i *instance) error {
 	return i.node.Save(f)
 }
 
-// start runs an instance that is down, and wakes one that is frozen.
-func (r *run) start(i *instance) (err error) {
+// startInstance starts i if it is down, and resumes i if it is frozen.
+func (r *run) startInstance(i *instance) (err error) {
 	if i.running == nil {
 		i.running, err = i.node.Serve()
 	} else if i.frozen() {
-		i.thaw.Stop()
+		i.resumeTimer.Stop()
 		i.running.SetFrozen(false)
 	}
-	i.thaw = nil
+	i.resumeTimer = nil
 	return err
 }
 
-func (i *instance) frozen() bool { return i.thaw != nil && time.Now().Before(i.thawAt) }
+func (i *instance) frozen() bool { return i.resumeTimer != nil && time.Now().Before(i.resumeAt) }
 
 func (i *instance) kill() {
 	if i.running != nil {
-		_ = i.running.Kill() // it can't fail
+		_ = i.running.Kill() // Kill never fails
 	}
-	i.running, i.thaw = nil, nil
+	i.running, i.resumeTimer = nil, nil
 }
 
-// died returns a fault if the instance has ended by itself.
-func (i *instance) died() error {
+// unexpectedExit returns an error if the instance has ended without being killed or shut down.
+func (i *instance) unexpectedExit() error {
 	if i.running == nil || i.running.Alive() {
 		return nil
 	}
 	return plot.Faultf("an instance ends by itself", "%s: %v", i.name, i.running.Err())
 }
 
-// awake returns an instance that can take a command, or nil.
-func (s *site) awake() *instance {
+// activeInstance returns an instance of the site that is running and not frozen, or nil.
+func (s *site) activeInstance() *instance {
 	for _, i := range s.instances {
 		if i.running != nil && !i.frozen() {
 			return i
@@ -138,14 +141,15 @@ func (s *site) awake() *instance {
 	return nil
 }
 
-// balance asks an instance's /readyz each second, and marks it up or down after two answers in a row.
-func (i *instance) balance(ctx context.Context, from *simnet.Host) {
+// runHealthChecks requests the instance's /readyz once a second. After two equal results in a row, it marks the instance as up or down in
+// the load balancer.
+func (i *instance) runHealthChecks(ctx context.Context, from *simnet.Host) {
 	for was := false; ; {
 		began := time.Now()
-		if i.site.shunned.Load() && i.knowsOfFailover(ctx, from) {
-			i.site.shunned.Store(false)
+		if i.site.unrouted.Load() && i.reportsFailover(ctx, from) {
+			i.site.unrouted.Store(false)
 		}
-		ready := i.get(ctx, from, time.Second, "/readyz", nil) == nil && !i.site.shunned.Load()
+		ready := i.get(ctx, from, time.Second, "/readyz", nil) == nil && !i.site.unrouted.Load()
 		if ready == was {
 			i.site.balancer.SetUp(i.ip, ready)
 		}
@@ -156,14 +160,15 @@ func (i *instance) balance(ctx context.Context, from *simnet.Host) {
 	}
 }
 
-// knowsOfFailover reports whether the instance's status says so. Until then, it would serve clients from the cluster that was left.
-func (i *instance) knowsOfFailover(ctx context.Context, from *simnet.Host) bool {
+// reportsFailover reports whether the instance's verdict shows that a failover has happened. Until then, the instance would serve clients
+// from the former source.
+func (i *instance) reportsFailover(ctx context.Context, from *simnet.Host) bool {
 	var v struct{ Situation string }
 	err := i.get(ctx, from, time.Second, "/v1/verdict", &v)
 	return err == nil && v.Situation == "failed_over"
 }
 
-// get asks the admin API.
-func (i *instance) get(ctx context.Context, from *simnet.Host, limit time.Duration, path string, answer any) error {
-	return plot.Get(ctx, &http.Client{Transport: from.Transport(), Timeout: limit}, "http://"+i.ip+":"+adminPort+path, answer)
+// get sends a GET request to the instance's admin API, and decodes the response into result.
+func (i *instance) get(ctx context.Context, from *simnet.Host, limit time.Duration, path string, result any) error {
+	return plot.Get(ctx, &http.Client{Transport: from.Transport(), Timeout: limit}, "http://"+i.ip+":"+adminPort+path, result)
 }

@@ -11,55 +11,56 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// past returns a dialer that reaches one instance instead of the balancer.
-func (r *run) past(i *instance) func(ctx context.Context, network, address string) (net.Conn, error) {
+// directDialer returns a dialer that connects to the instance i instead of the load balancer.
+func (r *run) directDialer(i *instance) func(ctx context.Context, network, address string) (net.Conn, error) {
 	host := r.w.Net.Host(i.site.name, "probe")
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		return host.DialContext(ctx, network, strings.Replace(address, r.new.address, i.ip, 1))
 	}
 }
 
-// strand takes away the site that has no clients. They must go on without any command.
+// strand kills the site that has no clients, and checks that the clients can continue to write. They must need no command for that, except
+// a lift if zero_loss holds their writes.
 func (r *run) strand(ctx context.Context, s plot.Step) error {
-	if err := r.gather(ctx, s); err != nil {
+	if err := r.reuniteWaves(ctx, s); err != nil {
 		return err
 	}
 	if !r.Has("sites") {
-		return errIdle
+		return errNothingToDo
 	}
-	r.darken(ctx, r.other(r.inUse()))
-	backoff.Sleep(ctx, 5*time.Second) // the balancer drops its instances
-	if err := r.standStill(ctx, s); err != nil {
+	r.killSite(ctx, r.other(r.inUse()))
+	backoff.Sleep(ctx, 5*time.Second) // the load balancer removes the dead site's instances meanwhile
+	if err := r.checkHoldThenLift(ctx, s); err != nil {
 		return err
 	}
 	since := time.Now()
 	return plot.Poll(ctx, time.Second, func() error {
-		if !r.journal.acknowledgedSince(since, topics()...) {
-			return plot.Faultf("clients stand still with a site that they don't use", "no write since %s", clock(since))
+		if !r.observed.acknowledgedSince(since, topics()...) {
+			return plot.Faultf("clients stand still with a site that they don't use", "no write since %s", formatTime(since))
 		}
 		return nil
 	})
 }
 
-// die takes a site away whatever is under way, and gives the one command at the other.
+// die kills a site, whatever is in progress, and then runs `lockstep switch --lost` at the other site.
 func (r *run) die(ctx context.Context, s plot.Step) error {
 	lost := r.siteOf(s.Args[0])
-	if !r.Has("sites") || r.unsalvaged() || r.other(lost).lost {
-		return errIdle
+	if !r.Has("sites") || r.awaitsSalvage() || r.other(lost).lost {
+		return errNothingToDo
 	}
 	var witness *instance
-	if !r.attempted { // a question would let the switch get on
-		witness = r.other(lost).awake()
+	if !r.attemptPending { // requesting a verdict would give the background switch time to advance
+		witness = r.other(lost).activeInstance()
 	}
-	l := r.beforeLoss(ctx, witness, lost)
-	r.darken(ctx, lost)
+	l := r.beginLoss(ctx, witness, lost)
+	r.killSite(ctx, lost)
 	err := r.failOver(ctx, l, r.other(lost))
 	r.attempt.Wait()
-	r.attempted = false
+	r.attemptPending = false
 	return err
 }
 
-// findClients asks every instance where the clients are, once a switch has ended.
+// findClients queries every instance for the cluster that the clients use, after a switch has ended. All instances must agree.
 func (r *run) findClients(ctx context.Context) error {
 	at := map[string]bool{}
 	for _, i := range r.instances {
@@ -67,7 +68,7 @@ func (r *run) findClients(ctx context.Context) error {
 			InUse string `json:"in_use"`
 			Apart []string
 		}
-		if err := i.get(ctx, r.terminal, 10*time.Second, "/v1/clusters", &s); err != nil {
+		if err := i.get(ctx, r.operatorHost, 10*time.Second, "/v1/clusters", &s); err != nil {
 			return err
 		}
 		at[fmt.Sprint(s)] = true

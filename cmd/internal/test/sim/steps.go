@@ -15,74 +15,81 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
+// stepFunc is a function that carries out one step of a simulation history, such as a fault or an operator's command.
 type stepFunc func(*run, context.Context, plot.Step) error
 
-type verb struct {
+// stepDef defines one kind of step in a simulation history: the form of its arguments, and the function that carries it out.
+type stepDef struct {
 	args string
 	do   stepFunc
 }
 
-// errIdle says that a step had nothing to act on, such as the kill of an instance that the setting lacks.
-var errIdle = errors.New("nothing to do")
+// errNothingToDo is returned by a step that had nothing to act on, such as the kill of an instance that is not installed.
+var errNothingToDo = errors.New("nothing to do")
 
-// verbs returns the steps that a history can have. N counts milliseconds unless a comment says otherwise.
-func verbs() map[string]verb {
-	return map[string]verb{
+// verbs returns the steps that a history can have, by their verb. N is a time in milliseconds unless a comment says otherwise.
+func verbs() map[string]stepDef {
+	return map[string]stepDef{
 		"wait": {"N", (*run).wait},
-		"lull": {"N", (*run).lull}, // the producers rest until the topics are quiet, and then for N more
+		"lull": {"N", (*run).lull}, // the producers pause until the topics are idle, and then for N more
 
-		// These faults last until a step mends them.
-		"elect":    {"SITE", stirred((*run).elect)},          // all leaders and coordinators move
-		"crash":    {"SITE N", stirred((*run).crash)},        // broker N dies after appends and before their answers
-		"blackout": {"SITE", stirred((*run).blackout)},       // all brokers die, and the instances live on
-		"kill":     {"INSTANCE", stirred((*run).kill)},       // SIGKILL
-		"freeze":   {"INSTANCE N", stirred((*run).freeze)},   // SIGSTOP, and SIGCONT after N
-		"evict":    {"INSTANCE", stirred((*run).evict)},      // its group drops it although it lives
-		"restart":  {"INSTANCE", stirred((*run).restart)},    // SIGTERM and a new start
-		"slow":     {"PLACE PLACE N", stirred((*run).spoil)}, // each way takes N longer
-		"cut":      {"PLACE PLACE", stirred((*run).spoil)},
-		"mute":     {"PLACE PLACE", stirred((*run).spoil)}, // only the way from the first to the second is cut
-		"hang":     {"", stirred((*run).hang)},             // a producer dies in a transaction, which times out
-		"fence":    {"PROTOCOL HEIR", (*run).fence},        // a producer hangs, and a successor takes its transactional id
-		"haunt":    {"", (*run).haunt},                     // that producer wakes up, and must get nothing committed
+		// These steps inject faults. A fault that doesn't end by itself lasts until a step such as "mend" ends it.
+		"elect":    {"SITE", underLoad((*run).elect)},              // all leaders and coordinators move
+		"crash":    {"SITE N", underLoad((*run).crash)},            // broker N dies between appending and responding
+		"blackout": {"SITE", underLoad((*run).blackout)},           // all brokers die, and the instances keep running
+		"kill":     {"INSTANCE", underLoad((*run).kill)},           // SIGKILL
+		"freeze":   {"INSTANCE N", underLoad((*run).freeze)},       // SIGSTOP, and SIGCONT after N
+		"evict":    {"INSTANCE", underLoad((*run).evict)},          // the running instance is removed from Lockstep's consumer group
+		"restart":  {"INSTANCE", underLoad((*run).restart)},        // SIGTERM, and then a new process
+		"slow":     {"PLACE PLACE N", underLoad((*run).breakLink)}, // each direction takes N longer
+		"cut":      {"PLACE PLACE", underLoad((*run).breakLink)},
+		"mute":     {"PLACE PLACE", underLoad((*run).breakLink)}, // cuts only the direction from the first place to the second
+		"hang":     {"", underLoad((*run).hang)},                 // a producer dies in a transaction, which times out
+		"fence":    {"PROTOCOL HEIR", (*run).fence},              // a producer hangs, and a successor takes its transactional id
+		"haunt":    {"", (*run).haunt},                           // the fenced producer wakes up, and must be unable to commit
 		"mend":     {"", (*run).mend},
 
-		// The operator does these.
-		"settle":         {"", (*run).rest}, // mends, and follows advice until all is well
-		"switch":         {"", (*run).switchOver},
-		"begin-switch":   {"N", (*run).beginSwitch},                // the next step comes N into the attempt, whatever is broken
-		"pointed":        {"", (*run).pointed},                     // waits until that attempt has decided, and its stops are still to come
-		"meddle":         {"MOMENT ACT QUESTION N", (*run).meddle}, // a switch in which somebody acts at the brokers, and questions fail for N
-		"divide":         {"", (*run).divide},                      // names the waves, which a history without this step has from its start
-		"aim":            {"WAVE", (*run).aim},                     // each later switch moves this wave, or one that has to go before it
-		"move":           {"WAVE", (*run).move},                    // aims, and switches until the wave has moved
+		// These steps are the operator's actions and larger events.
+		"settle": {"", (*run).settleAndCheck}, // ends the faults, and follows advice until the installation is ready
+		"switch": {"", (*run).switchOver},
+		// starts a switch whatever is broken; the next step follows N later
+		"begin-switch": {"N", (*run).beginSwitch},
+		// waits until that switch has decided, but has not failed the partitions over
+		"pointed": {"", (*run).pointed},
+		// A switch during which somebody changes a topic at the brokers, and one kind of request fails for N.
+		"meddle": {"MOMENT ACT QUESTION N", (*run).meddle},
+		// configures the waves; without this step, they exist from the start
+		"divide": {"", (*run).divide},
+		// each later switch moves this wave, or a wave that must move first
+		"aim":            {"WAVE", (*run).aim},
+		"move":           {"WAVE", (*run).move}, // like "aim", and then switches until the wave has moved
 		"pause":          {"TOPIC", (*run).pause},
-		"lose":           {"", stirred((*run).lose)},  // the site in use goes dark, and the operator fails over
-		"sever":          {"", stirred((*run).lose)},  // the same, but it is only the link between the sites
-		"collapse":       {"", stirred((*run).lose)},  // the same, but it is only the brokers, and the instances live on
-		"strand":         {"", (*run).strand},         // the site without clients goes dark
-		"outlast":        {"", (*run).outlast},        // the same for a minute, while zero_loss holds
-		"lift":           {"", (*run).lift},           // the operator lifts the hold of zero_loss
-		"die":            {"SITE", (*run).die},        // a site goes dark, also in the middle of a switch
-		"wipe":           {"", (*run).wipe},           // a lost site will come back empty
-		"late":           {"", (*run).fetchLate},      // mends, and appends late records before anything cuts them
-		"probe":          {"", (*run).probe},          // somebody writes to the cluster that the clients don't use
-		"create":         {"N", (*run).create},        // mends, and somebody makes a topic twice at the brokers; each lives for N
-		"empty":          {"", stirred((*run).empty)}, // the old cluster comes back empty under its clients
-		"drop-ledger":    {"", (*run).dropLedger},     // somebody deletes the new cluster's ledger, and the operator imports it
-		"rebuild-ledger": {"", (*run).rebuildLedger},  // the same, but no instance is left to export it
-		"move-ledger":    {"N", (*run).moveLedger},    // the operator presses Ctrl-C after N, and gives the command again
+		"lose":           {"", underLoad((*run).lose)},  // the site in use dies, and the operator fails over
+		"sever":          {"", underLoad((*run).lose)},  // like "lose", but only the link between the sites fails
+		"collapse":       {"", underLoad((*run).lose)},  // like "lose", but only the brokers die
+		"strand":         {"", (*run).strand},           // the site without clients dies
+		"outlast":        {"", (*run).outlast},          // like "strand", but zero_loss holds writes for a minute
+		"lift":           {"", (*run).lift},             // the operator lifts the hold of zero_loss
+		"die":            {"SITE", (*run).die},          // a site dies, even in the middle of a switch
+		"wipe":           {"", (*run).wipe},             // wipes the disks of a lost site
+		"late":           {"", (*run).fetchLate},        // ends the faults, and appends diverged records before they are truncated
+		"probe":          {"", (*run).probe},            // somebody writes to the cluster that the clients don't use
+		"create":         {"N", (*run).create},          // ends the faults; a topic is created twice at the brokers, each time for N
+		"empty":          {"", underLoad((*run).empty)}, // the old cluster comes back empty while the clients use it
+		"drop-ledger":    {"", (*run).dropLedger},       // somebody deletes the new cluster's ledger, and the operator imports it
+		"rebuild-ledger": {"", (*run).rebuildLedger},    // like "drop-ledger", but no instance is left to export the ledger
+		"move-ledger":    {"N", (*run).moveLedger},      // the operator presses Ctrl-C after N, and runs the command again
 		"detach":         {"", (*run).detach},
-		"drill":          {"", (*run).drill},  // it must pass, and leave the clients alone
-		"verify":         {"", (*run).verify}, // it must find both sides equal while the clients write
+		"drill":          {"", (*run).drill},  // the drill must pass, and must not disturb the clients
+		"verify":         {"", (*run).verify}, // must find both clusters equal while the clients write
 	}
 }
 
-// stirred makes sure that a step meets requests that are under way.
-func stirred(do stepFunc) stepFunc {
+// underLoad wraps a step so that the producers speed up first, and the step hits requests that are in flight.
+func underLoad(do stepFunc) stepFunc {
 	return func(r *run, ctx context.Context, s plot.Step) error {
-		r.crowd.hurry(150 * time.Millisecond)
-		if !r.attempted {
+		r.workload.speedUp(150 * time.Millisecond)
+		if !r.attemptPending {
 			backoff.Sleep(ctx, 60*time.Millisecond)
 		}
 		return do(r, ctx, s)
@@ -97,9 +104,9 @@ func (r *run) wait(ctx context.Context, s plot.Step) error {
 }
 
 func (r *run) lull(ctx context.Context, s plot.Step) error {
-	const quietAfter = 9 * time.Second // the last transaction, and a checkpoint
-	r.crowd.resting.Store(time.Now().Add(quietAfter + millis(s.Number(0))).UnixNano())
-	backoff.Sleep(ctx, quietAfter)
+	const idleAfter = 9 * time.Second // time for the last transaction to end, and for a checkpoint in the ledger
+	r.workload.idleUntil.Store(time.Now().Add(idleAfter + millis(s.Number(0))).UnixNano())
+	backoff.Sleep(ctx, idleAfter)
 	return nil
 }
 
@@ -112,7 +119,7 @@ func (r *run) elect(_ context.Context, s plot.Step) error {
 
 func (r *run) crash(_ context.Context, s plot.Step) error {
 	if !r.siteOf(s.Args[0]).cluster.Crash(s.Number(1), 40*time.Millisecond) {
-		return errIdle
+		return errNothingToDo
 	}
 	return nil
 }
@@ -122,7 +129,7 @@ func (r *run) blackout(_ context.Context, s plot.Step) error {
 	return nil
 }
 
-// running returns the instance that a step names, or nil if that doesn't run.
+// running returns the instance that the step's first argument names, or nil if that instance is not running.
 func (r *run) running(s plot.Step) *instance {
 	if i := r.instances[s.Args[0]]; i != nil && i.running != nil {
 		return i
@@ -133,7 +140,7 @@ func (r *run) running(s plot.Step) *instance {
 func (r *run) kill(_ context.Context, s plot.Step) error {
 	i := r.running(s)
 	if i == nil {
-		return errIdle
+		return errNothingToDo
 	}
 	i.kill()
 	if i.site == r.new || r.Has("sites") {
@@ -145,49 +152,49 @@ func (r *run) kill(_ context.Context, s plot.Step) error {
 func (r *run) freeze(_ context.Context, s plot.Step) error {
 	i := r.running(s)
 	if i == nil || i.frozen() {
-		return errIdle
+		return errNothingToDo
 	}
 	process, d := i.running, millis(s.Number(1))
 	process.SetFrozen(true)
-	if i.site == r.new || r.Has("sites") { // its successors get as little of its memory as after a kill
+	if i.site == r.new || r.Has("sites") { // as after a kill, the instances that take over don't get what it has in memory
 		r.kills = append(r.kills, time.Now())
 	}
-	i.thaw = time.AfterFunc(d, func() { process.SetFrozen(false) })
-	i.thawAt = time.Now().Add(d)
+	i.resumeTimer = time.AfterFunc(d, func() { process.SetFrozen(false) })
+	i.resumeAt = time.Now().Add(d)
 	return nil
 }
 
 func (r *run) evict(ctx context.Context, s plot.Step) error {
 	i := r.running(s)
 	if i == nil {
-		return errIdle
+		return errNothingToDo
 	}
-	cl := r.crowd.client("auditor", kgo.SeedBrokers(i.site.cluster.Addrs()...))
+	cl := r.workload.client("auditor", kgo.SeedBrokers(i.site.cluster.Addrs()...))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	left, err := kadm.NewClient(cl).LeaveGroup(ctx, kadm.LeaveGroup(ledger.Group).InstanceIDs(i.name))
 	if err != nil || !left.Ok() {
-		return errIdle
+		return errNothingToDo
 	}
-	r.kills = append(r.kills, time.Now()) // its successors get as little of its memory as after a kill
+	r.kills = append(r.kills, time.Now()) // as after a kill, the instances that take over don't get what it has in memory
 	return nil
 }
 
 func (r *run) restart(_ context.Context, s plot.Step) error {
 	i := r.running(s)
 	if i == nil || i.frozen() {
-		return errIdle
+		return errNothingToDo
 	}
-	// systemd's unit allows this long.
+	// Lockstep's systemd unit allows this much time for a shutdown.
 	if err := errors.Join(i.running.Stop(90*time.Second), i.running.Err()); err != nil {
 		return plot.Faultf("an instance does not end in order", "%s: %v", i.name, err)
 	}
 	i.running = nil
-	return r.start(i)
+	return r.startInstance(i)
 }
 
-func (r *run) spoil(_ context.Context, s plot.Step) error {
+func (r *run) breakLink(_ context.Context, s plot.Step) error {
 	link := simnet.Link{Cut: true}
 	if s.Verb == "slow" {
 		link = simnet.Link{Delay: millis(s.Number(2))}
@@ -197,13 +204,13 @@ func (r *run) spoil(_ context.Context, s plot.Step) error {
 		r.w.Net.SetLink(s.Args[1], s.Args[0], link)
 	}
 	if r.old.lost || r.new.lost {
-		r.cutOff()
+		r.disconnectSites()
 	}
 	return nil
 }
 
-// cutOff cuts the links between the sites.
-func (r *run) cutOff() {
+// disconnectSites cuts the link between the sites in both directions.
+func (r *run) disconnectSites() {
 	r.w.Net.SetLink(oldSite, newSite, simnet.Link{Cut: true})
 	r.w.Net.SetLink(newSite, oldSite, simnet.Link{Cut: true})
 }
@@ -211,7 +218,7 @@ func (r *run) cutOff() {
 // mend ends all faults, and brings a lost site back.
 func (r *run) mend(context.Context, plot.Step) (err error) {
 	r.w.Net.Mend()
-	r.weather.mend()
+	r.disturbances.mend()
 	if r.Has("far") {
 		r.w.Net.SetLink(oldSite, newSite, simnet.Link{Delay: 10 * time.Millisecond})
 		r.w.Net.SetLink(newSite, oldSite, simnet.Link{Delay: 10 * time.Millisecond})
@@ -220,7 +227,7 @@ func (r *run) mend(context.Context, plot.Step) (err error) {
 		s.cluster.Up()
 		s.lost = false
 		for _, i := range s.instances {
-			err = errors.Join(err, r.start(i))
+			err = errors.Join(err, r.startInstance(i))
 		}
 	}
 	return err
@@ -229,7 +236,7 @@ func (r *run) mend(context.Context, plot.Step) (err error) {
 func (r *run) wipe(ctx context.Context, _ plot.Step) error {
 	left := r.other(r.inUse())
 	if !left.lost {
-		return errIdle
+		return errNothingToDo
 	}
 	for _, i := range left.instances {
 		i.kill()
@@ -238,25 +245,26 @@ func (r *run) wipe(ctx context.Context, _ plot.Step) error {
 	return nil
 }
 
-// strayPrefix begins the value of a record that was written to the cluster which the clients don't use.
-const strayPrefix = "probe "
+// probePrefix is the prefix of the value of a record that was written to the cluster which the clients don't use.
+const probePrefix = "probe "
 
 func (r *run) probe(ctx context.Context, s plot.Step) error {
 	if err := r.awaitAttempt(ctx); err != nil {
 		return err
 	}
 	idle := r.other(r.inUse())
-	if idle.awake() == nil {
-		return errIdle
+	if idle.activeInstance() == nil {
+		return errNothingToDo
 	}
-	value := fmt.Sprint(strayPrefix, r.step)
-	if !r.crowd.probe(ctx, idle, value) || r.unsalvaged() || r.Has("sites") {
+	value := fmt.Sprint(probePrefix, r.step)
+	if !r.workload.writeProbe(ctx, idle, value) || r.awaitsSalvage() || r.Has("sites") {
 		return nil
 	}
-	// A peer takes the originals over a moment after the first switch. It must then hand out what they have got since.
-	r.strays = append(r.strays, value)
+	// The peer begins to mirror into the old cluster's topics shortly after the first switch. Records that these topics have accepted in
+	// between must then be available for export.
+	r.acceptedProbes = append(r.acceptedProbes, value)
 	if err := r.settle(ctx, s); err != nil {
 		return err
 	}
-	return r.fetchBack(ctx)
+	return r.restoreDiverged(ctx)
 }

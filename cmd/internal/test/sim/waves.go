@@ -11,11 +11,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// The waves. The mirror itself keeps the topic events and its producers.
+// These are the waves. The topic events and its producers belong to no wave, and move with the mirror itself.
 const (
-	readersWave = "readers" // both groups, which write nothing
-	appWave     = "app"     // the application and the pipelines, with their output
-	shopWave    = "shop"    // the transactional producers, and their orders
+	readersWave = "readers" // the consumer group and the share group, which write nothing
+	appWave     = "app"     // the application, the pipelines, and the topic output
+	shopWave    = "shop"    // the transactional producers, and the topic orders
 )
 
 const wavesKey = `waves: [{name: ` + readersWave + `, clients: {ids: ["reader-.*", "sharer-.*", auditor]}}, ` +
@@ -33,25 +33,26 @@ func waveOf(topic string) string {
 	return map[string]string{eventsTopic: mirrorName, ordersTopic: shopWave, outputTopic: appWave}[topic]
 }
 
-// readsFrom reports whether the clients of one wave read a topic of another. They must be on the new cluster whenever it is.
+// readsFrom reports whether the clients of the wave reader read a topic of the wave writer. If so, reader must be on the new cluster
+// whenever writer is.
 func readsFrom(reader, writer string) bool {
 	switch reader {
 	case writer:
 		return false
 	case readersWave:
-		return true // Its groups count as readers of all topics.
+		return true // This wave's groups count as readers of all topics.
 	case appWave:
-		return writer == mirrorName // It reads the events, which the mirror itself keeps.
+		return writer == mirrorName // The application reads the topic events, which moves with the mirror itself.
 	}
 	return false
 }
 
-// firstToMove returns a wave, or another that has to move before it can.
+// firstToMove returns wave if it can move now. Otherwise it returns a wave that has to move first.
 func firstToMove(wave string, onNew func(wave string) bool) string {
 	for _, other := range waveNames() {
 		switch {
 		case onNew(other) != onNew(wave):
-			// It is already where the wave is going.
+			// The other wave is already on the cluster to which wave is moving.
 		case onNew(wave) && readsFrom(wave, other):
 			return firstToMove(other, onNew) // On the way back, a topic moves before its readers.
 		case !onNew(wave) && readsFrom(other, wave):
@@ -61,9 +62,9 @@ func firstToMove(wave string, onNew func(wave string) bool) string {
 	return wave
 }
 
-// parts returns all that has a switch of its own.
-func (r *run) parts() []string {
-	if !r.divided {
+// switchUnits returns the names of everything that is switched separately: the mirror, and its waves if they are configured.
+func (r *run) switchUnits() []string {
+	if !r.wavesEnabled {
 		return []string{mirrorName}
 	}
 	return waveNames()
@@ -77,20 +78,20 @@ func (r *run) home(wave string) *site {
 	return r.inUse()
 }
 
-// homeOf returns the site that takes a topic's writes.
+// homeOf returns the site that accepts writes to the topic.
 func (r *run) homeOf(topic string) *site { return r.home(waveOf(topic)) }
 
-// next returns the wave or the mirror that the next planned switch moves.
-func (r *run) next() string {
-	if !r.divided {
+// nextWave returns the wave or the mirror that the next planned switch moves.
+func (r *run) nextWave() string {
+	if !r.wavesEnabled {
 		return mirrorName
 	}
-	return firstToMove(cmp.Or(r.aimed, mirrorName), func(wave string) bool { return r.home(wave) == r.new })
+	return firstToMove(cmp.Or(r.targetWave, mirrorName), func(wave string) bool { return r.home(wave) == r.new })
 }
 
-// arrived notes that a planned switch has succeeded.
-func (r *run) arrived(wave string) {
-	r.apart = slices.DeleteFunc(r.parts(), func(w string) bool {
+// markSwitched updates the clients' whereabouts after a planned switch of wave has succeeded.
+func (r *run) markSwitched(wave string) {
+	r.apart = slices.DeleteFunc(r.switchUnits(), func(w string) bool {
 		moves, wasApart := (w == wave) != (wave == mirrorName), slices.Contains(r.apart, w)
 		return moves == wasApart
 	})
@@ -98,19 +99,19 @@ func (r *run) arrived(wave string) {
 }
 
 func (r *run) aim(_ context.Context, s plot.Step) error {
-	if !r.divided {
-		return errIdle
+	if !r.wavesEnabled {
+		return errNothingToDo
 	}
-	r.aimed = s.Args[0]
+	r.targetWave = s.Args[0]
 	return nil
 }
 
-// move switches a wave to the other cluster, after all that have to go first.
+// move switches a wave to the other cluster, after switching all waves that have to move first.
 func (r *run) move(ctx context.Context, s plot.Step) error {
 	if err := cmp.Or(r.aim(ctx, s), r.awaitAttempt(ctx)); err != nil {
 		return err
 	}
-	for from := r.home(r.aimed); r.home(r.aimed) == from; {
+	for from := r.home(r.targetWave); r.home(r.targetWave) == from; {
 		if err := r.switchOver(ctx, s); err != nil {
 			return err
 		}
@@ -118,8 +119,8 @@ func (r *run) move(ctx context.Context, s plot.Step) error {
 	return nil
 }
 
-// gather settles, and brings all waves to the mirror's cluster. The other one then has no clients.
-func (r *run) gather(ctx context.Context, s plot.Step) error {
+// reuniteWaves calls settle, and moves all waves to the cluster that the mirror's own clients use. The other cluster then has no clients.
+func (r *run) reuniteWaves(ctx context.Context, s plot.Step) error {
 	if err := r.settle(ctx, s); err != nil || len(r.apart) == 0 {
 		return err
 	}
@@ -131,12 +132,13 @@ func (r *run) gather(ctx context.Context, s plot.Step) error {
 	return r.settle(ctx, s)
 }
 
-// divide adds the waves to the files. An instance that is down reads them at its start.
+// divide adds the waves to the configuration files, and makes the running instances reload them. An instance that is down reads its file
+// when it starts.
 func (r *run) divide(context.Context, plot.Step) (err error) {
-	if !r.Has("waves") || r.divided {
-		return errIdle
+	if !r.Has("waves") || r.wavesEnabled {
+		return errNothingToDo
 	}
-	r.divided = true
+	r.wavesEnabled = true
 	for _, i := range r.instances {
 		err = errors.Join(err, r.configure(i))
 		if i.running != nil {

@@ -8,32 +8,35 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// recovery is how long clients may feel a fault after its end. It outlasts their sessions, and Lockstep's leases.
-const recovery = 30 * time.Second
+// recoveryTime is how long a fault may still affect clients after it has ended. It is longer than the clients' sessions and Lockstep's
+// leases.
+const recoveryTime = 30 * time.Second
 
-// These describe the transaction that the step hang leaves open.
+// These constants describe the transaction that the step "hang" leaves open.
 const (
 	hangTimeout   = 10 * time.Second
-	hangingPrefix = "hanging-" // of its id and its values
+	hangingPrefix = "hanging-" // the prefix of the transactional id and of the record values
 )
 
-// spell is a time in which something may disturb the clients.
-type spell struct {
-	cause    string    // mostly a step's verb
-	from, to time.Time // to is zero while it lasts
-	fault    bool      // otherwise it is planned, and clients may only wait for it
-	lasting  bool      // only a mend ends it
+// disturbance is a period in which an injected fault or a planned operation, such as a switch, may affect the simulated clients.
+type disturbance struct {
+	cause       string    // usually the verb of a step
+	from, to    time.Time // to is zero while the disturbance lasts
+	fault       bool      // false for a planned operation, which may only delay clients
+	untilMended bool      // the disturbance lasts until mend is called
 }
 
-// weather holds the spells, so that an excuse can be tied to one. It is safe for concurrent use.
-type weather struct {
-	mu     sync.Mutex
-	spells []*spell
+// disturbanceLog lists the periods in which faults or planned operations affected the simulated clients. The checks consult it to decide
+// whether a client's error has a legitimate cause. It is safe for concurrent use.
+type disturbanceLog struct {
+	mu  sync.Mutex
+	all []*disturbance
 }
 
-// step notes that a step begins, and returns what to call at its end.
-func (w *weather) step(s plot.Step) (end func(idle bool)) {
-	during, after := &spell{cause: s.Verb, from: time.Now(), fault: true}, time.Duration(0)
+// beginStep registers the disturbance that a step causes, if any. The caller calls end after the step, with idle set if the step did
+// nothing.
+func (w *disturbanceLog) beginStep(s plot.Step) (end func(idle bool)) {
+	during, after := &disturbance{cause: s.Verb, from: time.Now(), fault: true}, time.Duration(0)
 	switch s.Verb {
 	case "", "wait", "lull", "pointed", "mend", "settle", "late", "probe", "wipe", "drill", "verify", "aim", "fence", "haunt", "create":
 		return func(bool) {}
@@ -55,37 +58,37 @@ func (w *weather) step(s plot.Step) (end func(idle bool)) {
 		defer w.mu.Unlock()
 		switch {
 		case idle:
-			w.spells = slices.DeleteFunc(w.spells, func(x *spell) bool { return x == during })
+			w.all = slices.DeleteFunc(w.all, func(x *disturbance) bool { return x == during })
 		case after < 0:
-			during.lasting = true
+			during.untilMended = true
 		default:
 			during.to = time.Now().Add(after)
 		}
 	}
 }
 
-func (w *weather) add(s *spell) {
+func (w *disturbanceLog) add(s *disturbance) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.spells = append(w.spells, s)
+	w.all = append(w.all, s)
 }
 
-// mend ends the faults that last.
-func (w *weather) mend() {
+// mend ends the disturbances that don't end by themselves.
+func (w *disturbanceLog) mend() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, s := range w.spells {
-		if s.lasting && s.to.IsZero() {
+	for _, s := range w.all {
+		if s.untilMended && s.to.IsZero() {
 			s.to = time.Now()
 		}
 	}
 }
 
-// between returns the spells of a kind that reach into a time, in the order of their starts.
-func (w *weather) between(from, to time.Time, kind func(spell) bool) (found []spell) {
+// between returns the disturbances that match kind and overlap the period between from and to, in the order of their starts.
+func (w *disturbanceLog) between(from, to time.Time, kind func(disturbance) bool) (found []disturbance) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, s := range w.spells {
+	for _, s := range w.all {
 		if kind(*s) && s.overlaps(from, to) {
 			found = append(found, *s)
 		}
@@ -93,37 +96,37 @@ func (w *weather) between(from, to time.Time, kind func(spell) bool) (found []sp
 	return found
 }
 
-// overlaps reports whether a spell reaches into a time.
-func (s *spell) overlaps(from, to time.Time) bool {
+// overlaps reports whether the disturbance overlaps the period between from and to.
+func (s *disturbance) overlaps(from, to time.Time) bool {
 	if s.from.After(to) {
 		return false
 	}
-	return s.to.IsZero() || !s.to.Before(from) // A spell that still lasts has no end yet.
+	return s.to.IsZero() || !s.to.Before(from) // A disturbance that still lasts has no end yet.
 }
 
-// since reports whether there was a spell of a kind after a time.
-func (w *weather) since(t time.Time, kind func(spell) bool) bool {
+// anySince reports whether a disturbance that matches kind was in force at any time since t.
+func (w *disturbanceLog) anySince(t time.Time, kind func(disturbance) bool) bool {
 	return len(w.between(t, time.Now(), kind)) > 0
 }
 
-func anyFault(s spell) bool { return s.fault }
+func anyFault(s disturbance) bool { return s.fault }
 
-func anyStep(s spell) bool { return s.cause != keptOpen }
+func anyStep(s disturbance) bool { return s.cause != keptOpen }
 
-func causedBy(causes ...string) func(spell) bool {
-	return func(s spell) bool { return slices.Contains(causes, s.cause) }
+func causedBy(causes ...string) func(disturbance) bool {
+	return func(s disturbance) bool { return slices.Contains(causes, s.cause) }
 }
 
-// calmSince returns how much of the time since t has passed without a fault, and without the recovery from one.
-func (w *weather) calmSince(t time.Time) (calm time.Duration) {
-	for _, s := range w.between(t.Add(-recovery), time.Now(), anyFault) {
-		calm += max(s.from.Sub(t), 0)
+// undisturbedSince returns the time that has passed since t, not counting faults and the recoveryTime after each fault.
+func (w *disturbanceLog) undisturbedSince(t time.Time) (undisturbed time.Duration) {
+	for _, s := range w.between(t.Add(-recoveryTime), time.Now(), anyFault) {
+		undisturbed += max(s.from.Sub(t), 0)
 		if s.to.IsZero() {
-			return calm
+			return undisturbed
 		}
-		if end := s.to.Add(recovery); end.After(t) {
+		if end := s.to.Add(recoveryTime); end.After(t) {
 			t = end
 		}
 	}
-	return calm + max(time.Since(t), 0)
+	return undisturbed + max(time.Since(t), 0)
 }

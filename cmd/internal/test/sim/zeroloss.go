@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// zeroLossKey returns what the mirror's entry has beside the usual keys.
+// zeroLossKey returns the YAML for the key zero_loss in the mirror's configuration, or "" if the history doesn't use zero_loss.
 func (r *run) zeroLossKey() string {
 	switch {
 	case !r.Has("zero"):
@@ -32,16 +32,17 @@ func (r *run) zeroLossKey() string {
 }
 
 type (
-	// protection is the verdict's part.
-	protection struct {
+	// verdictZeroLoss is the zero_loss section of a verdict's JSON. It says which topics are protected, and whether transactions are.
+	verdictZeroLoss struct {
 		Topics []struct {
 			Topic     string
 			Protected bool
 		}
-		Transactions standing
+		Transactions txnGuarantee
 	}
-	// assurance is the report's.
-	assurance struct {
+	// reportZeroLoss is the zero_loss section in the JSON report of a switch. It says which protected topics are complete after a failover,
+	// which offsets were lost, and what is unknown.
+	reportZeroLoss struct {
 		Whole, Undecided []string
 		Conditional      bool
 		Lost             []struct {
@@ -50,11 +51,11 @@ type (
 			From      int64
 		}
 		Unknown      []struct{ Topic, Cause string }
-		Transactions standing
+		Transactions txnGuarantee
 	}
 )
 
-func (p protection) protected() (topics []string) {
+func (p verdictZeroLoss) protectedTopics() (topics []string) {
 	for _, t := range p.Topics {
 		if t.Protected {
 			topics = append(topics, t.Topic)
@@ -63,55 +64,56 @@ func (p protection) protected() (topics []string) {
 	return topics
 }
 
-// lift lets the clients go on without the other cluster, whether that is away or not.
+// lift runs `lockstep lift`, so that the clients continue without the other cluster, whether that cluster is down or not.
 func (r *run) lift(ctx context.Context, _ plot.Step) error {
 	if err := r.awaitAttempt(ctx); err != nil {
 		return err
 	}
-	at := r.inUse().awake()
-	if !r.Has("zero") || at == nil || r.unsalvaged() || len(r.apart) > 0 {
-		return errIdle
+	at := r.inUse().activeInstance()
+	if !r.Has("zero") || at == nil || r.awaitsSalvage() || len(r.apart) > 0 {
+		return errNothingToDo
 	}
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	r.crowd.hurry(400 * time.Millisecond)
+	r.workload.speedUp(400 * time.Millisecond)
 	r.operate(ctx, at, "lockstep lift")
 	r.lifted = time.Now()
 	return nil
 }
 
-// standStill checks that no protected write is acknowledged without the other site, and then lifts the hold.
-func (r *run) standStill(ctx context.Context, s plot.Step) error {
+// checkHoldThenLift checks that no protected write is acknowledged while the other site is down, and then lifts the hold.
+func (r *run) checkHoldThenLift(ctx context.Context, s plot.Step) error {
 	if !r.Has("zero") || r.Has("goon") {
 		return nil
 	}
-	if err := r.heldFor(ctx, 12*time.Second); err != nil {
+	if err := r.checkHeldFor(ctx, 12*time.Second); err != nil {
 		return err
 	}
 	return r.lift(ctx, s)
 }
 
-func (r *run) heldFor(ctx context.Context, d time.Duration) error {
+func (r *run) checkHeldFor(ctx context.Context, d time.Duration) error {
 	since := time.Now()
 	backoff.Sleep(ctx, d)
-	if r.journal.acknowledgedSince(since, eventsTopic, ordersTopic) {
-		return plot.Faultf("a protected write is acknowledged without the other site", "after %s", clock(since))
+	if r.observed.acknowledgedSince(since, eventsTopic, ordersTopic) {
+		return plot.Faultf("a protected write is acknowledged without the other site", "after %s", formatTime(since))
 	}
 	return nil
 }
 
-// outlast takes the site without clients away for a minute, and lifts nothing. The audit then finds any retry that was doubled,
-// and any record that the share group has given up.
+// outlast kills the site without clients for a minute, and doesn't lift the hold. The final audit then finds any retry that was duplicated,
+// and any record that the share group has given up on.
 func (r *run) outlast(ctx context.Context, s plot.Step) error {
-	if err := r.gather(ctx, s); err != nil || !r.Has("zero") || r.Has("goon") {
-		return cmp.Or(err, errIdle)
+	if err := r.reuniteWaves(ctx, s); err != nil || !r.Has("zero") || r.Has("goon") {
+		return cmp.Or(err, errNothingToDo)
 	}
-	r.darken(ctx, r.other(r.inUse()))
-	cl := r.crowd.client("administrator", kgo.SeedBrokers(r.inUse().cluster.Addr(0)))
+	r.killSite(ctx, r.other(r.inUse()))
+	cl := r.workload.client("administrator", kgo.SeedBrokers(r.inUse().cluster.Addr(0)))
 	defer cl.Close()
 	var members [2][]string
-	for i, d := range []time.Duration{25 * time.Second, 35 * time.Second} { // those of an earlier stay have timed out by then
-		if err := r.heldFor(ctx, d); err != nil {
+	for i, d := range []time.Duration{25 * time.Second, 35 * time.Second} {
+		// members from the group's earlier time on this cluster have expired by then
+		if err := r.checkHeldFor(ctx, d); err != nil {
 			return err
 		}
 		groups, err := groupmove.ActiveGroups(ctx, cl, func(name string) bool { return name == readerGroup })
@@ -128,120 +130,124 @@ func (r *run) outlast(ctx context.Context, s plot.Step) error {
 	return nil
 }
 
-// hang leaves a transaction open in front of the idempotent producer's records, which only the spool can make safe then.
+// hang leaves a transaction open ahead of the idempotent producer's records. Only the spool can then get these records to the other
+// cluster.
 func (r *run) hang(ctx context.Context, _ plot.Step) error {
 	name := fmt.Sprint(hangingPrefix, r.step)
-	cl := r.crowd.client(name, kgo.TransactionalID(name), kgo.TransactionTimeout(hangTimeout))
+	cl := r.workload.client(name, kgo.TransactionalID(name), kgo.TransactionTimeout(hangTimeout))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	defer context.AfterFunc(ctx, cl.Close)()
 	var records []*kgo.Record
 	for p := range int32(partitions) {
-		records = append(records, r.journal.send(eventsTopic, p, fmt.Sprint(name, ".", p)))
+		records = append(records, r.observed.newRecord(eventsTopic, p, fmt.Sprint(name, ".", p)))
 	}
-	r.journal.tell(aborted, records...)
+	r.observed.setOutcome(aborted, records...)
 	if cl.BeginTransaction() != nil || cl.ProduceSync(ctx, records...).FirstErr() != nil {
-		return errIdle
+		return errNothingToDo
 	}
-	r.crowd.hurry(150 * time.Millisecond)
+	r.workload.speedUp(150 * time.Millisecond)
 	return nil
 }
 
-// noteAssurance keeps what a failover's report says about protected topics.
-func (r *run) noteAssurance(l *loss, rep report) {
+// storeZeroLoss stores in l what the failover's report says about protected topics.
+func (r *run) storeZeroLoss(l *loss, rep switchReport) {
 	if !r.Has("zero") || rep.Data == "" {
 		return
 	}
-	l.assured = rep.ZeroLoss
-	r.noteTransactions(l)
-	for _, t := range l.assured.Unknown {
+	l.reported = rep.ZeroLoss
+	r.countTxnGuarantee(l)
+	for _, t := range l.reported.Unknown {
 		r.Count(plot.Events, "a report can't confirm zero loss: "+t.Cause, 1)
 	}
-	r.Count(plot.Events, "a report names lost offsets", len(l.assured.Lost))
-	r.Count(plot.Events, "a report calls a topic whole", len(l.assured.Whole))
-	if (l.assured.Conditional || l.assured.Transactions.Conditional) && !r.lifted.IsZero() {
+	r.Count(plot.Events, "a report names lost offsets", len(l.reported.Lost))
+	r.Count(plot.Events, "a report calls a topic whole", len(l.reported.Whole))
+	if (l.reported.Conditional || l.reported.Transactions.Conditional) && !r.lifted.IsZero() {
 		if m := regexp.MustCompile(`lifted the hold .*? since (.*? UTC)`).FindStringSubmatch(rep.Data); m != nil {
-			l.heard, _ = time.Parse("2006-01-02 15:04:05 MST", m[1]) // no time bounds nothing
+			l.noLiftSince, _ = time.Parse("2006-01-02 15:04:05 MST", m[1]) // after an error, the time is zero, and so precedes every lift
 		}
-		l.unheardLift = r.lifted.After(l.heard)
-		if l.unheardLift {
+		l.unreportedLift = r.lifted.After(l.noLiftSince)
+		if l.unreportedLift {
 			r.Count(plot.Excuses, "the hold was lifted after the time that the report names", 1)
 		}
 	}
-	for _, lost := range l.assured.Lost {
-		if r.held(l, lost.Topic) {
-			r.Note("the report names a loss in the protected topic %s", lost.Topic)
-			r.alarm = plot.Faultf("a report names a loss in a protected topic, and the audit finds none", "%s", rep.Data)
+	for _, lost := range l.reported.Lost {
+		if r.wasProtected(l, lost.Topic) {
+			r.Logf("the report names a loss in the protected topic %s", lost.Topic)
+			r.falseAlarm = plot.Faultf("a report names a loss in a protected topic, and the audit finds none", "%s", rep.Data)
 		}
 	}
 }
 
-// held reports whether the verdict before a loss had called a topic protected, and nothing can have lifted its hold.
-func (r *run) held(l *loss, topic string) bool {
+// wasProtected reports whether the verdict before the loss l called the topic protected, and nothing can have lifted the topic's hold.
+func (r *run) wasProtected(l *loss, topic string) bool {
 	return slices.Contains(l.protected, topic) && !r.Has("goon") && !r.liftedBefore(l)
 }
 
-// lossBefore returns the loss that can have taken something of which a client was told at a time, or nil.
+// lossBefore returns the loss that can have removed a record which was acknowledged or delivered at the time t, or nil.
 func (a *auditor) lossBefore(t time.Time) *loss {
 	for _, l := range a.losses {
-		if l.until.IsZero() || t.Before(l.until) {
+		if l.closedAt.IsZero() || t.Before(l.closedAt) {
 			return l
 		}
 	}
 	return nil
 }
 
-// vouched reports whether the verdict before a loss, or the report after it, rules out that a record is missing of which a client was
-// told at a time.
-func (a *auditor) vouched(l *loss, at place, told time.Time) bool {
-	if a.held(l, at.topic) {
-		return true // whatever the report admits
+// guaranteed reports whether the verdict before the loss l, or the report after it, guarantees that the record at the given location is not
+// missing. observedAt is when the record was acknowledged or delivered.
+func (a *auditor) guaranteed(l *loss, at location, observedAt time.Time) bool {
+	if a.wasProtected(l, at.topic) {
+		return true // even if the report lists the record as lost
 	}
 	named, unknown := false, false
-	for _, lost := range l.assured.Lost {
+	for _, lost := range l.reported.Lost {
 		if lost.Topic == at.topic && lost.Partition == at.partition && lost.From <= at.offset {
 			return false
 		}
 		named = named || lost.Topic == at.topic
 	}
-	for _, t := range l.assured.Unknown {
+	for _, t := range l.reported.Unknown {
 		unknown = unknown || t.Topic == at.topic
 	}
 
-	// The report accounts for a topic if it calls it whole, or if it lists what is lost and leaves nothing of it unknown.
+	// The report accounts for a topic if it calls the topic whole, or if it lists the topic's lost offsets and calls nothing about the
+	// topic unknown.
 	listed := named && !unknown
-	accounted := slices.Contains(l.assured.Whole, at.topic) || listed
-	return accounted && !a.liftedUnheard(l, told)
+	accounted := slices.Contains(l.reported.Whole, at.topic) || listed
+	return accounted && !a.afterUnreportedLift(l, observedAt)
 }
 
-// uncommitted reports whether a write may be absent although zero_loss covers it. Only its commit was acknowledged without a hold.
-func (a *auditor) uncommitted(l *loss, w *write) bool {
-	if w.topic == eventsTopic || strings.HasPrefix(w.value, "probe") || ofPipeline(w.value) {
+// commitMayBeLost reports whether a transactional write may be absent although zero_loss covers its topic. The reason is that the records
+// were held, but the commit was acknowledged without a hold.
+func (a *auditor) commitMayBeLost(l *loss, w *write) bool {
+	if w.topic == eventsTopic || strings.HasPrefix(w.value, "probe") || isPipelineOutput(w.value) {
 		return false // An acknowledged record of these kinds is part of no transaction, so it has no commit to lose.
 	}
-	return slices.Contains(l.assured.Undecided, w.topic) || !slices.Contains(l.assured.Whole, w.topic)
+	return slices.Contains(l.reported.Undecided, w.topic) || !slices.Contains(l.reported.Whole, w.topic)
 }
 
-// promises checks that nothing is missing that zero_loss has promised. Neither an export nor a lost disk is an excuse.
-func (a *auditor) promises() error {
-	broken := findings{kind: "a protected record is lost"}
-	for value, w := range a.journal.writes {
-		if l := a.lossBefore(w.told); l != nil && w.fate == acknowledged && a.shown[w.place] != value && a.vouched(l, w.place, w.told) {
-			if a.uncommitted(l, w) {
+// checkZeroLoss checks that no record is missing which zero_loss has guaranteed. A record counts as missing even if it was restored from an
+// export, or if the lost disks were wiped.
+func (a *auditor) checkZeroLoss() error {
+	broken := violations{kind: "a protected record is lost"}
+	for value, w := range a.observed.writes {
+		if l := a.lossBefore(w.outcomeAt); l != nil && w.outcome == acknowledged && a.shown[w.location] != value && a.guaranteed(l, w.location, w.outcomeAt) {
+			if a.commitMayBeLost(l, w) {
 				a.excuses["a commit is lost with the source, because zero_loss holds only the records"]++
 			} else {
-				broken.add("%v; %s", w, l.said)
+				broken.add("%v; %s", w, l.statements)
 			}
 		}
 	}
-	uncommitted := func(d delivery) bool { // a share group gets those too
-		w := a.journal.writes[d.value]
-		return w != nil && (w.fate == aborted || w.topic == ordersTopic)
+	uncommitted := func(d delivery) bool { // a share group also receives uncommitted records
+		w := a.observed.writes[d.value]
+		return w != nil && (w.outcome == aborted || w.topic == ordersTopic)
 	}
-	for _, d := range slices.Concat(a.journal.deliveries, slices.DeleteFunc(slices.Clone(a.journal.shared), uncommitted)) {
-		if l := a.lossBefore(d.at); l != nil && a.shown[d.place] != d.value && a.vouched(l, d.place, d.at) {
-			broken.add("a reader has got %q at %v at %s; %s", d.value, d.place, clock(d.at), l.said)
+	for _, d := range slices.Concat(a.observed.deliveries, slices.DeleteFunc(slices.Clone(a.observed.shareDeliveries), uncommitted)) {
+		if l := a.lossBefore(d.at); l != nil && a.shown[d.location] != d.value && a.guaranteed(l, d.location, d.at) {
+			broken.add("a reader has got %q at %v at %s; %s", d.value, d.location, formatTime(d.at), l.statements)
 		}
 	}
 	return broken.err()

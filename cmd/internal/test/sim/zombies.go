@@ -12,127 +12,133 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// zombie is a transactional producer that has hung until a successor has taken its id. Its client knows nothing of that.
+// zombie is a simulated transactional producer that hung while a successor took over its transactional id. Its client doesn't know that it
+// is fenced. It tests that fencing survives a switch or a failover.
 type zombie struct {
 	*kgo.Client
 	name string
-	// fenced is when the successor had the id, and traced when it had committed. That is zero for a silent one.
-	fenced, traced time.Time
-	startHeir      func() // nil once the successor is at work
+	// fenced is when the successor took over the id. successorCommitted is when the successor first committed, or zero if the successor is
+	// silent.
+	fenced, successorCommitted time.Time
+	startSuccessor             func() // nil once the successor is running
 }
 
-// commit writes one transaction to both partitions, and gives up when ctx ends. The client can't be used after that.
-func (c *crowd) commit(ctx context.Context, cl *kgo.Client, name string) error {
+// commit writes one transaction to both partitions. If ctx ends first, commit closes the client, which can't be used afterwards.
+func (c *workload) commit(ctx context.Context, cl *kgo.Client, name string) error {
 	defer context.AfterFunc(ctx, cl.Close)()
 	if err := cl.BeginTransaction(); err != nil {
 		return err
 	}
 	var records []*kgo.Record
 	for p := range int32(partitions) {
-		records = append(records, c.journal.send(ordersTopic, p, fmt.Sprint(name, ".", p)))
+		records = append(records, c.observed.newRecord(ordersTopic, p, fmt.Sprint(name, ".", p)))
 	}
 	err := cl.ProduceSync(ctx, records...).FirstErr()
 	if err == nil {
 		err = cl.EndTransaction(ctx, kgo.TryCommit)
 	}
 	if err == nil {
-		c.journal.tell(acknowledged, records...)
+		c.observed.setOutcome(acknowledged, records...)
 	}
 	return err
 }
 
-// fence lets a producer commit once, and then gives its transactional id to a successor. A silent one writes nothing before
-// the step haunt.
+// fence lets a producer commit once, and then gives its transactional id to a successor. With the argument "silent", the successor writes
+// nothing before the step "haunt".
 func (r *run) fence(ctx context.Context, s plot.Step) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // a fault may be in the way
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // a fault may block the requests
 	defer cancel()
-	c := r.crowd
+	c := r.workload
 	name := fmt.Sprint("heir-", r.step)
 	protocol := s.Args[0]
-	z, heir := &zombie{Client: c.transactional(name, protocol), name: name}, c.transactional(name, protocol)
-	r.w.Cleanup(func() { z.Close(); heir.Close() })
+	z, successor := &zombie{Client: c.transactional(name, protocol), name: name}, c.transactional(name, protocol)
+	r.w.Cleanup(func() { z.Close(); successor.Close() })
 	if c.commit(ctx, z.Client, name+"-before") != nil {
 		z.Close()
-		return errIdle
+		return errNothingToDo
 	}
-	defer context.AfterFunc(ctx, heir.Close)()
-	if _, _, err := heir.ProducerID(ctx); err != nil {
-		return errIdle
+	defer context.AfterFunc(ctx, successor.Close)()
+	if _, _, err := successor.ProducerID(ctx); err != nil {
+		return errNothingToDo
 	}
 	z.fenced = time.Now()
 	rnd := rand.New(rand.NewPCG(r.seed, uint64(r.step)))
-	z.startHeir = func() { c.producers.Go(func() { c.transact(c.life, name, protocol, heir, rnd) }) }
+	z.startSuccessor = func() { c.producers.Go(func() { c.transact(c.lifetime, name, protocol, successor, rnd) }) }
 	if s.Args[1] == "writing" {
-		if c.commit(ctx, heir, name+"-after") != nil {
-			return errIdle
+		if c.commit(ctx, successor, name+"-after") != nil {
+			return errNothingToDo
 		}
-		z.traced = time.Now()
-		z.startHeir()
-		z.startHeir = nil
+		z.successorCommitted = time.Now()
+		z.startSuccessor()
+		z.startSuccessor = nil
 	}
 	c.zombies = append(c.zombies, z)
 	return nil
 }
 
-// staysFenced reports whether a producer must have stayed fenced through a loss. zero_loss promises that with transactions. Without
-// them it takes a record of the successor that verdict or report has counted on. But a planned switch hands over what the coordinator
-// knows, and an empty one has fenced nobody.
+// staysFenced reports whether the producer z must still be fenced after the loss l. zero_loss guarantees that if it protects transactions.
+// Otherwise the successor must have committed a record that the verdict or the report has guaranteed to be copied.
+//
+// A cluster that came back empty and was left by a planned switch is an exception. The switch transfers the coordinator's state, and an
+// empty coordinator has fenced nobody.
 func (r *run) staysFenced(z *zombie, l *loss) bool {
-	over := !l.until.IsZero() && l.until.Before(z.fenced)
-	if l.served {
-		return over || l.left.Before(z.fenced)
+	over := !l.closedAt.IsZero() && l.closedAt.Before(z.fenced)
+	if l.servedEmpty {
+		return over || l.movedAt.Before(z.fenced)
 	}
 	switch {
 	case over:
 		return true // The loss was over before the producer was fenced.
-	case slices.Contains(l.spared, ordersTopic):
+	case slices.Contains(l.unaffected, ordersTopic):
 		return true // The producer's wave was on the other cluster.
-	case r.Has("txn") && r.newAuditor(nil).exactThrough(l):
-		return true // zero_loss has promised that transactions are whole.
+	case r.Has("txn") && r.newAuditor(nil).txnsGuaranteed(l):
+		return true // zero_loss has guaranteed that transactions are whole.
 	}
-	// The successor has committed before the time up to which nothing may be missing.
-	return !z.traced.IsZero() && z.traced.Before(l.since)
+	// The successor must have committed before the time up to which no record may be missing.
+	return !z.successorCommitted.IsZero() && z.successorCommitted.Before(l.safeUntil)
 }
 
-// haunt wakes the producers that were fenced. Their successors then go on, which fails if one has lost its id to them.
+// haunt wakes the fenced producers, and checks that they can't commit. Their successors then continue, and fail if a fenced producer has
+// taken its transactional id back.
 func (r *run) haunt(ctx context.Context, _ plot.Step) error {
 	if err := r.awaitAttempt(ctx); err != nil {
 		return err
 	}
-	err := errIdle
-	for _, z := range r.crowd.zombies {
+	err := errNothingToDo
+	for _, z := range r.workload.zombies {
 		if slices.ContainsFunc(r.losses, func(l *loss) bool { return !r.staysFenced(z, l) }) {
 			continue
 		}
 		try, cancel := context.WithTimeout(ctx, 15*time.Second)
-		refusal := r.crowd.commit(try, z.Client, z.name+"-fenced")
-		// After a failover a living producer must abort once too, so only the next transaction tells the two apart.
+		refusal := r.workload.commit(try, z.Client, z.name+"-fenced")
+		// After a failover, a producer that is not fenced must also abort once. So only the next transaction shows whether this producer is
+		// fenced.
 		if refusal != nil && z.EndTransaction(try, kgo.TryAbort) == nil {
-			refusal = r.crowd.commit(try, z.Client, z.name+"-again")
+			refusal = r.workload.commit(try, z.Client, z.name+"-again")
 		}
 		cancel()
 		if refusal == nil {
-			return plot.Faultf("a producer commits although its successor had fenced it", "%s was fenced at %s", z.name, clock(z.fenced))
+			return plot.Faultf("a producer commits although its successor had fenced it", "%s was fenced at %s", z.name, formatTime(z.fenced))
 		}
 		z.Close()
-		r.Note("the predecessor of %s gets %v", z.name, refusal)
-		r.journal.abort(z.name+"-fenced.0", z.name+"-fenced.1", z.name+"-again.0", z.name+"-again.1")
+		r.Logf("the predecessor of %s gets %v", z.name, refusal)
+		r.observed.abort(z.name+"-fenced.0", z.name+"-fenced.1", z.name+"-again.0", z.name+"-again.1")
 		err = nil
-		if z.startHeir != nil {
-			z.startHeir()
+		if z.startSuccessor != nil {
+			z.startSuccessor()
 		}
 	}
-	r.crowd.zombies = nil
+	r.workload.zombies = nil
 	return err
 }
 
-// abort notes that records must never show.
-func (j *journal) abort(values ...string) {
+// abort marks the writes with the given values as aborted, so that the audit fails if they are visible.
+func (j *observations) abort(values ...string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, value := range values {
 		if w := j.writes[value]; w != nil {
-			w.fate, w.told = aborted, time.Now()
+			w.outcome, w.outcomeAt = aborted, time.Now()
 		}
 	}
 }

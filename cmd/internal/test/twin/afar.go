@@ -70,7 +70,7 @@ func (r *run) fromAfar(ctx context.Context, s plot.Step, actor *wave, a act) err
 	brief, cancel := context.WithTimeout(ctx, afarPatience)
 	got := a(brief, actor.front)
 	cancel()
-	r.Note("at the client of %s, it ends with %s", actor.name, outcome(got))
+	r.Logf("at the client of %s, it ends with %s", actor.name, outcome(got))
 	if _, refused := errors.AsType[*kerr.Error](got); refused {
 		r.Count(plot.Events, s.Verb+" is refused, because it concerns the other cluster", 1)
 		return r.same(ctx, "after a refused "+s.Verb)

@@ -81,10 +81,10 @@ func (r *run) heed(g gates, apart []string) (stay bool, _ error) {
 		switch {
 		case one.Level == "ok":
 		case slices.ContainsFunc(apart, named):
-			r.Note("the clients stay, because %s", one.Text)
+			r.Logf("the clients stay, because %s", one.Text)
 			unnamed, reason = slices.DeleteFunc(unnamed, named), one.Name
 		default:
-			r.Note("the clients don't stay for this: %s", one.Text)
+			r.Logf("the clients don't stay for this: %s", one.Text)
 			r.Count(plot.Events, "gate `"+one.Name+"` objects to the way back, and names no topic that differs", 1)
 		}
 	}

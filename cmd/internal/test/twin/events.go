@@ -99,7 +99,7 @@ func (r *run) undoStops(ctx context.Context, gatesFirst bool) {
 			if r.Has(sites) {
 				c.address = r.brokers(!r.onNew)
 			}
-			r.Note("deleting the stopped copy of %s ends with %s", topic, outcome(deleteTopic(topic)(ctx, c)))
+			r.Logf("deleting the stopped copy of %s ends with %s", topic, outcome(deleteTopic(topic)(ctx, c)))
 			c.close()
 		} else if gatesFirst {
 			continue
@@ -149,7 +149,7 @@ func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 	}); err != nil {
 		return err
 	}
-	r.Note("the state is %s: %s", rep.State, rep.Why)
+	r.Logf("the state is %s: %s", rep.State, rep.Why)
 	onNew := rep.State == "POINTED"
 	if r.Has(sites) { // a report there speaks of the cluster that its attempt was for
 		var clusters struct {
@@ -224,7 +224,7 @@ func (r *run) spoilLedger(ctx context.Context, s plot.Step) error {
 	// Lockstep may put it right before this client has seen its own change.
 	brief, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	r.Note("it ends with %s", outcome(setConfig(ledger, key+"=delete")(brief, c)))
+	r.Logf("it ends with %s", outcome(setConfig(ledger, key+"=delete")(brief, c)))
 	if err := r.noticed(ctx, r.processes[first], s, key, func() bool {
 		configs, err := c.configs(ctx, []string{ledger})
 		return err == nil && configs[ledger][key].value == "compact"

@@ -13,11 +13,11 @@ import (
 )
 
 func TestFreshHistoriesOfABinary(t *testing.T) {
-	twin.OnFakes(chosenBinary(t).Path(t), twin.FromEnv(t)).Fresh(t, 10)
+	twin.OnFakes(chosenBinary(t).Path(t), twin.FromEnv(t)).RunFresh(t, 10)
 }
 
 func TestFreshHistoriesOnKafka(t *testing.T) {
-	onKafka(t, chosenBinary(t), twin.FromEnv(t)).Fresh(t, 10)
+	onKafka(t, chosenBinary(t), twin.FromEnv(t)).RunFresh(t, 10)
 }
 
 func chosenBinary(t *testing.T) *e2e.Binary {

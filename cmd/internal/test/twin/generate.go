@@ -8,7 +8,7 @@ import (
 
 // author writes a history. It keeps track of the topics only so that most steps have an effect.
 type author struct {
-	plot.Author
+	plot.Generator
 	partitions map[string]int
 	committed  []plot.Step
 	shares     bool // it uses share groups too
@@ -16,7 +16,7 @@ type author struct {
 
 // generate returns the history of a seed, with at least n steps. Every release can play it.
 func generate(seed uint64, n int) plot.History {
-	a := &author{Author: plot.NewAuthor(seed), partitions: map[string]int{}}
+	a := &author{Generator: plot.NewGenerator(seed), partitions: map[string]int{}}
 	a.Set(peer, a.IntN(4) > 0)
 	a.Set(follow, a.IntN(2) > 0)
 	a.Set(slow, a.IntN(4) == 0)
@@ -25,7 +25,7 @@ func generate(seed uint64, n int) plot.History {
 
 // generateAny is generate for today's code. Of three histories, one has waves, one has two sites, and one has neither.
 func generateAny(seed uint64, n int) plot.History {
-	a := &author{Author: plot.NewAuthor(seed), partitions: map[string]int{}, shares: true}
+	a := &author{Generator: plot.NewGenerator(seed), partitions: map[string]int{}, shares: true}
 	waves := seed%3 == 0
 	atSites := seed%3 == 1
 	if waves {

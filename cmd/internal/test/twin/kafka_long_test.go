@@ -26,5 +26,5 @@ func onKafka(t *testing.T, binary *e2e.Binary, o twin.Options) plot.Series {
 func TestTwinOnKafka(t *testing.T) {
 	s := onKafka(t, &today, twin.Options{Length: 14})
 	s.Shrink = 0
-	s.Run(t, s.Seeded(1, 2))
+	s.Run(t, s.FromSeeds(1, 2))
 }

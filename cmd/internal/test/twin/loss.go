@@ -29,7 +29,7 @@ func (r *run) lose(ctx context.Context, s plot.Step) error {
 	if err != nil {
 		return err
 	}
-	r.Note("the verdict says: %s", v.Text)
+	r.Logf("the verdict says: %s", v.Text)
 	r.toOld.cut()
 	if err := r.processes[peer].kill(); err != nil {
 		return err

@@ -129,7 +129,7 @@ func (r *run) operate(ctx context.Context, p *process, line string) output {
 	out := p.shell(ctx, line)
 	r.Count(plot.Commands, strings.Fields(line)[1], 1)
 	words := strings.FieldsFunc(out.String(), func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.So, c) }) // without tables' borders
-	r.Note("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.code, strings.Join(words, " "))
+	r.Logf("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.code, strings.Join(words, " "))
 	return out
 }
 
@@ -171,7 +171,7 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 				continue
 			}
 			o.done[key], acted = true, true
-			o.Note("%v", c)
+			o.Logf("%v", c)
 			if err := o.obey(ctx, c.at, line); err != nil {
 				return plot.Final(err)
 			}

@@ -20,13 +20,13 @@ import (
 func TestFindsTheFaultsOfARelease(t *testing.T) {
 	binary := e2e.BinaryAt(t, twin.FaultyRelease)
 	faults := twin.KnownFaults()
-	plot.SideBySide(len(faults), 8, func(i int) {
+	plot.RunParallel(len(faults), 8, func(i int) {
 		t.Run(faults[i].Name, func(t *testing.T) {
 			o := twin.Options{Patience: 25 * time.Second} // most of these faults are a wait without end
 			// A text without a config names none that exists, so none is compared.
 			o.OnlyConfig, _, _ = strings.Cut(faults[i].Text, "=")
 			s := twin.OnFakes(binary.Path(t), o)
-			f := s.Once(t, s.Parsed(t, faults[i].History)[0]).Fault
+			f := s.PlayOne(t, s.MustParse(t, faults[i].History)[0]).Fault
 			require.NotNil(t, f)
 			require.Contains(t, f.Error(), faults[i].Text)
 		})

@@ -28,7 +28,7 @@ const anchor = "anchor"
 type run struct {
 	rig
 	plot.History
-	plot.Diary
+	plot.RunLog
 	*site
 	*wave   // that the present step is about
 	waves   []*wave
@@ -119,7 +119,7 @@ func (r *run) takeAll(t testing.TB) (err error) {
 	all := verbs()
 	for _, s := range r.Steps {
 		r.step++
-		r.Note("%d. %v", r.step, s)
+		r.Logf("%d. %v", r.step, s)
 		r.Count(plot.Steps, s.Verb, 1)
 		r.wave = r.focus(s, all[s.Verb].args)
 		if err := r.take(ctx, all[s.Verb].do, s); err != nil {

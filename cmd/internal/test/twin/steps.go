@@ -73,7 +73,7 @@ func (r *run) refusesCompaction(ctx context.Context, s plot.Step) (bool, error) 
 	if err := setConfig(s.Args[0], s.Args[1])(ctx, r.front); !errors.Is(err, kerr.PolicyViolation) {
 		return false, nil
 	}
-	r.Note("the front refuses it")
+	r.Logf("the front refuses it")
 	r.excuse("a topic with hidden records can't become compacted")
 	return true, r.same(ctx, "after a refused config")
 }

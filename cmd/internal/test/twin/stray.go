@@ -42,7 +42,7 @@ func (r *run) stray(ctx context.Context, a act) bool {
 	defer cancel()
 	err := a(ctx, c)
 	r.strayed = true
-	r.Note("it ends with %s", outcome(err))
+	r.Logf("it ends with %s", outcome(err))
 	return err == nil
 }
 

@@ -136,7 +136,7 @@ func (r *run) trySwitch(ctx context.Context, line string) (rep report) {
 	if json.Unmarshal([]byte(out.stdout), &rep) != nil {
 		rep.Why = out.String()
 	}
-	r.Note("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
+	r.Logf("%s: %s%s %s", rep.Outcome, rep.Why, rep.Data, strings.Join(rep.Warnings, "; "))
 	return rep
 }
 
@@ -237,7 +237,7 @@ func (r *run) dropKept(ctx context.Context, when string, rep report, deleted map
 			}
 			r.stray(ctx, deleteTopic(topic))
 		}
-		r.Note("the switch has named topic %s, so it is deleted again", topic)
+		r.Logf("the switch has named topic %s, so it is deleted again", topic)
 		r.excuse("a deleted topic is back after a switch")
 		r.changed(topic, 0)
 		r.deleted[topic] = true

@@ -6,14 +6,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// hideAuthorizer lets a cluster say that it has no authorizer, until the first ACL is created anywhere in its world. kfake lists ACLs
-// although it enforces none, so each of its clients would pass for a super user, whose rights no check can prove.
+// hideAuthorizer makes a cluster respond that it has no authorizer, until the first ACL is created on any cluster of w. kfake lists ACLs
+// although it enforces none. So each client would otherwise look like a super user, whose rights Lockstep's checks can't verify.
 func (w *World) hideAuthorizer(fake *kfake.Cluster) {
-	control(fake, func(*kmsg.CreateACLsRequest) kmsg.Response {
+	intercept(fake, func(*kmsg.CreateACLsRequest) kmsg.Response {
 		w.hasACLs.Store(true)
 		return nil
 	})
-	control(fake, func(r *kmsg.DescribeACLsRequest) kmsg.Response {
+	intercept(fake, func(r *kmsg.DescribeACLsRequest) kmsg.Response {
 		if w.hasACLs.Load() {
 			return nil
 		}

@@ -11,29 +11,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
-// Cluster is a kfake whose brokers are hosts. They share one log, as if replication took no time.
+// Cluster is a fake Kafka cluster (franz-go's kfake) whose brokers are hosts on the simulated network, so that tests can crash or
+// disconnect them. The brokers share one log, as if replication took no time.
 type Cluster struct {
 	*kfake.Cluster
-	w      *World
-	o      ClusterOptions
-	hosts  []*simnet.Host // by broker id
-	gone   map[int]bool   // the brokers that have crashed
-	joined int            // the broker that opens the next listener
+	w            *World
+	o            ClusterOptions
+	hosts        []*simnet.Host // by broker id
+	crashed      map[int]bool   // the ids of the brokers that have crashed
+	nextListener int            // the id of the broker that opens the next listener
 }
 
-// ClusterOptions describe a cluster.
+// ClusterOptions configures a fake Kafka cluster: its id, its site, and the address and number of its brokers.
 type ClusterOptions struct {
 	ID, Site string
-	// IP is where the brokers listen, each on port 9092 plus its id.
+	// IP is the address at which the brokers listen, each on port 9092 plus its id.
 	IP      string
 	Brokers int
 	Fake    []kfake.Opt
 }
 
-// Cluster starts one, which ends with the world.
+// Cluster starts a fake Kafka cluster, which is closed when w ends.
 func (w *World) Cluster(o ClusterOptions) *Cluster {
 	w.Helper()
-	c := &Cluster{w: w, o: o, gone: map[int]bool{}}
+	c := &Cluster{w: w, o: o, crashed: map[int]bool{}}
 	for id := range o.Brokers {
 		c.hosts = append(c.hosts, w.Net.Host(o.Site, c.hostName(id)))
 	}
@@ -47,7 +48,7 @@ func (c *Cluster) hostName(id int) string { return fmt.Sprintf("%s-broker-%d", c
 // Addr returns the address of a broker.
 func (c *Cluster) Addr(id int) string { return fmt.Sprintf("%s:%d", c.o.IP, 9092+id) }
 
-// Addrs returns those of all brokers, also of crashed ones.
+// Addrs returns the addresses of all brokers, including crashed ones.
 func (c *Cluster) Addrs() (all []string) {
 	for id := range c.hosts {
 		all = append(all, c.Addr(id))
@@ -57,30 +58,31 @@ func (c *Cluster) Addrs() (all []string) {
 
 func (c *Cluster) start() {
 	c.w.Helper()
-	c.joined = 0
+	c.nextListener = 0
 	var err error
 	c.Cluster, err = kfake.NewCluster(append([]kfake.Opt{
 		kfake.NumBrokers(c.o.Brokers), kfake.ClusterID(c.o.ID),
 		kfake.ListenFn(func(network, _ string) (net.Listener, error) {
-			c.joined++
-			return c.hosts[c.joined-1].Listen(network, c.Addr(c.joined-1))
+			c.nextListener++
+			return c.hosts[c.nextListener-1].Listen(network, c.Addr(c.nextListener-1))
 		}),
 	}, c.o.Fake...)...)
 	require.NoError(c.w, err)
-	coordinate(c.Cluster)
-	upgradeGroups(c.Cluster)
-	answerEpochs(c.Cluster)
+	patchCoordinator(c.Cluster)
+	patchGroups(c.Cluster)
+	patchLeaderEpochs(c.Cluster)
 	listAborted(c.Cluster)
 	raiseShareStarts(c.Cluster)
 	c.w.hideAuthorizer(c.Cluster)
 }
 
-// Crash kills a broker at its worst moment: for a while it has carried requests out, and none of its answers has left.
-// Other brokers then lead its partitions. Crash reports whether it did anything: it spares the broker with the highest
-// id, which is kfake's controller for good.
+// Crash kills a broker at the worst moment: for the duration mute, the broker still carries out requests, but its responses are lost. Other
+// brokers then lead its partitions.
+//
+// Crash reports whether it has killed the broker. It never kills the broker with the highest id, which is always kfake's controller.
 func (c *Cluster) Crash(id int, mute time.Duration) bool {
 	c.w.Helper()
-	if id >= len(c.hosts)-1 || c.gone[id] {
+	if id >= len(c.hosts)-1 || c.crashed[id] {
 		return false
 	}
 	c.w.Net.SetLink(c.hostName(id), simnet.Anywhere, simnet.Link{Cut: true})
@@ -88,11 +90,11 @@ func (c *Cluster) Crash(id int, mute time.Duration) bool {
 	c.hosts[id].SetDown(true)
 	c.w.Net.SetLink(c.hostName(id), simnet.Anywhere, simnet.Link{})
 	require.NoError(c.w, c.RemoveNode(int32(id)))
-	c.gone[id] = true
+	c.crashed[id] = true
 	return true
 }
 
-// Down kills all brokers. Their disks stay.
+// Down kills all brokers. Their disks keep their data.
 func (c *Cluster) Down() {
 	for _, h := range c.hosts {
 		h.SetDown(true)
@@ -104,13 +106,13 @@ func (c *Cluster) Up() {
 	c.w.Helper()
 	for id, h := range c.hosts {
 		h.SetDown(false)
-		if c.gone[id] {
-			c.joined = id
+		if c.crashed[id] {
+			c.nextListener = id
 			_, _, err := c.AddNode(int32(id), 0)
 			require.NoError(c.w, err)
 		}
 	}
-	clear(c.gone)
+	clear(c.crashed)
 }
 
 // Wipe kills all brokers, and empties their disks. The cluster keeps its id.
@@ -118,6 +120,6 @@ func (c *Cluster) Wipe() {
 	c.w.Helper()
 	c.Down()
 	c.Close()
-	clear(c.gone)
+	clear(c.crashed)
 	c.start()
 }

@@ -14,92 +14,96 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// coordinator makes kfake treat producers as Kafka's transaction coordinator does, in the points that Lockstep relies on:
+// coordinator is a set of request hooks that make kfake, the fake Kafka, treat producers as Kafka's transaction coordinator does. It
+// corrects the points that Lockstep relies on:
 //
-//   - Producer ids count from 0. kfake's fill all 63 bits, and Lockstep keeps its marks in the upper ones.
-//   - Only transactional producers get odd ids. kfake keeps one epoch for each id, where Kafka keeps one in each partition.
-//     So an idempotent producer from another cluster would be fenced by a namesake that has never written where it does.
-//   - An idempotent producer's next epoch in one partition doesn't fence its retry in another.
-//   - InitProducerId with an outdated identity is fenced, and one for an unknown transactional id is granted (KIP-360).
-//   - A request's producer id must belong to its transactional id, and an outdated Produce begins no transaction.
-//   - With KIP-890, a transaction's markers have the next epoch. kfake raises it only after it has written them.
-//   - The abort of a fenced producer is no repeat, even if its successor has the very next epoch.
-//   - DescribeTransactions tells how and when the last transaction went.
-//   - DescribeProducers lists each producer that has written to a partition, also without an open transaction.
+//   - Producer ids count from 0. kfake's own ids use all 63 bits, but Lockstep needs the upper bits for its own purposes.
+//   - Only transactional producers get odd ids. kfake keeps one epoch for each id, whereas Kafka keeps one for each id and partition. So an
+//     idempotent producer from another cluster would be fenced by a producer with the same id, even one that has never written to the same
+//     partitions.
+//   - When an idempotent producer raises its epoch in one partition, its retry in another partition is not fenced.
+//   - InitProducerId with an outdated producer id or epoch is fenced. InitProducerId for an unknown transactional id succeeds (KIP-360).
+//   - A request's producer id must belong to its transactional id, and a Produce with an outdated epoch begins no transaction.
+//   - With KIP-890, a transaction's markers have the next epoch. kfake raises the epoch only after it has written the markers.
+//   - The abort of a fenced producer is not treated as a retry, even if the producer's successor has the very next epoch.
+//   - DescribeTransactions returns the outcome and the start time of the last transaction.
+//   - DescribeProducers lists each producer that has written to a partition, even if the producer has no open transaction.
 //
-// kfake has no options for these, so this reads and seeds its unexported table of producers. A version of kfake with
-// other fields makes it panic. TestCoordinator and TestCoordinatorOnKafka check the same facts here and on a real broker.
+// kfake has no options for these points, so coordinator reads and writes kfake's unexported table of producers. It panics if a version of
+// kfake has different fields. TestCoordinator and TestCoordinatorOnKafka check the same facts on kfake and on a real broker.
 //
-// All its methods run while kfake's own goroutine waits for them.
+// All methods of coordinator run while kfake's own goroutine waits for them.
 type coordinator struct {
-	fake *kfake.Cluster
-	pids reflect.Value
-	next int64
-	past map[string]*past // by transactional id
+	fake    *kfake.Cluster
+	pids    reflect.Value
+	next    int64
+	history map[string]*txnHistory // by transactional id
 }
 
-// past is what kfake forgets about a transactional id.
-type past struct {
-	began   time.Time // when the last transaction began; zero if none has since InitProducerId
-	takenAt int16     // the epoch of the last producer that named no identity, and so fenced all before it
+// txnHistory holds the facts about a transactional id that Kafka's coordinator keeps but kfake, the fake Kafka, doesn't. They are needed to
+// fence producers and to respond to DescribeTransactions as Kafka does.
+type txnHistory struct {
+	began         time.Time // when the last transaction began; zero if none has since InitProducerId
+	takeoverEpoch int16     // the epoch of the last producer that initialised without a producer id, and so fenced all earlier producers
 }
 
-func coordinate(fake *kfake.Cluster) {
-	c := &coordinator{fake: fake, pids: field(reflect.ValueOf(fake), "pids").Addr(), past: map[string]*past{}}
-	control(fake, c.initProducerID)
-	control(fake, c.endTxn)
-	control(fake, c.describe)
-	control(fake, c.describeProducers)
+func patchCoordinator(fake *kfake.Cluster) {
+	c := &coordinator{fake: fake, pids: field(reflect.ValueOf(fake), "pids").Addr(), history: map[string]*txnHistory{}}
+	intercept(fake, c.initProducerID)
+	intercept(fake, c.endTxn)
+	intercept(fake, c.describe)
+	intercept(fake, c.describeProducers)
 	fake.Fault(
 		kfake.Fault{
 			Keys:  []kmsg.Key{kmsg.Produce, kmsg.AddPartitionsToTxn, kmsg.TxnOffsetCommit},
-			When:  c.unmapped,
+			When:  c.hasWrongProducerID,
 			Err:   kerr.InvalidProducerIDMapping,
 			Count: -1,
 		},
 		kfake.Fault{
 			Keys:     []kmsg.Key{kmsg.AddOffsetsToTxn, kmsg.EndTxn},
 			TopLevel: true,
-			When:     c.unmapped,
+			When:     c.hasWrongProducerID,
 			Err:      kerr.InvalidProducerIDMapping,
 			Count:    -1,
 		},
-		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.outdated, Err: kerr.InvalidProducerEpoch, Count: -1},
+		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.hasWrongEpoch, Err: kerr.InvalidProducerEpoch, Count: -1},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: c.lowerEpochs, Count: -1},
 		kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, When: withoutRecords, Err: kerr.InvalidRecord, Count: -1},
 	)
 }
 
-// control lets f answer a kind of request. If f returns nil, kfake answers.
-func control[R kmsg.Request](fake *kfake.Cluster, f func(R) kmsg.Response) {
+// intercept lets f handle all requests of the type R. If f returns nil, kfake handles the request itself.
+func intercept[R kmsg.Request](fake *kfake.Cluster, f func(R) kmsg.Response) {
 	var kind R
 	fake.ControlKey(kind.Key(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		fake.KeepControl()
-		answer := f(r.(R))
-		return answer, nil, answer != nil
+		resp := f(r.(R))
+		return resp, nil, resp != nil
 	})
 }
 
-// field returns a field of the struct that p points to, so that it can be read and set.
+// field returns the named field of the struct that p points to. The result can be read and set even if the field is unexported.
 func field(p reflect.Value, name string) reflect.Value {
 	f := p.Elem().FieldByName(name)
 	return reflect.NewAt(f.Type(), unsafe.Pointer(f.UnsafeAddr())).Elem()
 }
 
-// holder is kfake's entry for a transactional id.
-type holder struct{ reflect.Value }
+// producerEntry gives access, through reflection, to the unexported entry in which kfake, the fake Kafka, keeps one producer's id, epoch
+// and transaction state.
+type producerEntry struct{ reflect.Value }
 
-func (h holder) id() int64    { return field(h.Value, "id").Int() }
-func (h holder) epoch() int16 { return int16(field(h.Value, "epoch").Int()) }
-func (h holder) open() bool   { return field(h.Value, "inTx").Bool() }
+func (h producerEntry) id() int64    { return field(h.Value, "id").Int() }
+func (h producerEntry) epoch() int16 { return int16(field(h.Value, "epoch").Int()) }
+func (h producerEntry) open() bool   { return field(h.Value, "inTx").Bool() }
 
-func (c *coordinator) holder(id string) (holder, bool) {
+func (c *coordinator) lookUp(id string) (producerEntry, bool) {
 	v := field(c.pids, "byTxid").MapIndex(reflect.ValueOf(id))
-	return holder{v}, v.IsValid()
+	return producerEntry{v}, v.IsValid()
 }
 
-// seed enters a transactional id with the next producer id. kfake then raises its epoch to 0.
-func (c *coordinator) seed(id string) holder {
+// register adds a transactional id to kfake's tables, with the next producer id and the epoch -1. kfake then raises the epoch to 0.
+func (c *coordinator) register(id string) producerEntry {
 	byID := field(c.pids, "byTxid")
 	v := reflect.New(byID.Type().Elem().Elem())
 	field(v, "pids").Set(c.pids)
@@ -111,42 +115,44 @@ func (c *coordinator) seed(id string) holder {
 	byID.SetMapIndex(reflect.ValueOf(id), v)
 	field(c.pids, "ids").SetMapIndex(reflect.ValueOf(producer), v)
 	c.next++
-	return holder{v}
+	return producerEntry{v}
 }
 
-func (c *coordinator) asked(id string) bool { return c.fake.CurrentNode() == c.fake.CoordinatorFor(id) }
+func (c *coordinator) isCoordinator(id string) bool {
+	return c.fake.CurrentNode() == c.fake.CoordinatorFor(id)
+}
 
 func (c *coordinator) initProducerID(r *kmsg.InitProducerIDRequest) kmsg.Response {
-	answer := r.ResponseKind().(*kmsg.InitProducerIDResponse)
+	resp := r.ResponseKind().(*kmsg.InitProducerIDResponse)
 	if r.TransactionalID == nil {
-		answer.ProducerID, answer.ProducerEpoch = 2*c.next, 0
+		resp.ProducerID, resp.ProducerEpoch = 2*c.next, 0
 		c.next++
-		return answer
+		return resp
 	}
 	id := *r.TransactionalID
-	if !c.asked(id) {
+	if !c.isCoordinator(id) {
 		return nil
 	}
-	h, known := c.holder(id)
+	h, known := c.lookUp(id)
 	if !known {
-		h = c.seed(id)
+		h = c.register(id)
 		r.ProducerID = -1
 		r.ProducerEpoch = -1
 	}
 	switch {
 	case r.ProducerID < 0:
-		c.past[id] = &past{takenAt: h.epoch() + 1}
+		c.history[id] = &txnHistory{takeoverEpoch: h.epoch() + 1}
 	case r.ProducerID == h.id() && r.ProducerEpoch == h.epoch():
-		c.past[id].began = time.Time{}
-	case r.ProducerID == h.id() && r.ProducerEpoch == h.epoch()-1 && h.epoch() != c.past[id].takenAt && !h.open():
-		answer.ProducerID, answer.ProducerEpoch = h.id(), h.epoch() // it has not heard of the last raise
-		return answer
+		c.history[id].began = time.Time{}
+	case r.ProducerID == h.id() && r.ProducerEpoch == h.epoch()-1 && h.epoch() != c.history[id].takeoverEpoch && !h.open():
+		resp.ProducerID, resp.ProducerEpoch = h.id(), h.epoch() // the producer has missed the response that last raised its epoch
+		return resp
 	default:
-		answer.ErrorCode = kerr.ProducerFenced.Code
+		resp.ErrorCode = kerr.ProducerFenced.Code
 		if r.Version < 4 {
-			answer.ErrorCode = kerr.InvalidProducerEpoch.Code
+			resp.ErrorCode = kerr.InvalidProducerEpoch.Code
 		}
-		return answer
+		return resp
 	}
 	field(h.Value, "txTimeout").SetInt(int64(r.TransactionTimeoutMillis))
 	field(h.Value, "lastWasCommit").SetBool(false)
@@ -154,49 +160,49 @@ func (c *coordinator) initProducerID(r *kmsg.InitProducerIDRequest) kmsg.Respons
 }
 
 func (c *coordinator) endTxn(r *kmsg.EndTxnRequest) kmsg.Response {
-	h, known := c.holder(r.TransactionalID)
-	if known && c.asked(r.TransactionalID) && r.ProducerID == h.id() && r.ProducerEpoch < c.past[r.TransactionalID].takenAt {
-		answer := r.ResponseKind().(*kmsg.EndTxnResponse)
-		answer.ErrorCode = kerr.ProducerFenced.Code
-		return answer
+	h, known := c.lookUp(r.TransactionalID)
+	if known && c.isCoordinator(r.TransactionalID) && r.ProducerID == h.id() && r.ProducerEpoch < c.history[r.TransactionalID].takeoverEpoch {
+		resp := r.ResponseKind().(*kmsg.EndTxnResponse)
+		resp.ErrorCode = kerr.ProducerFenced.Code
+		return resp
 	}
 	if !known || !h.open() {
 		return nil
 	}
-	c.past[r.TransactionalID].began = field(h.Value, "txStart").Interface().(time.Time)
-	if r.Version >= 5 && c.asked(r.TransactionalID) && r.ProducerID == h.id() && r.ProducerEpoch == h.epoch() {
+	c.history[r.TransactionalID].began = field(h.Value, "txStart").Interface().(time.Time)
+	if r.Version >= 5 && c.isCoordinator(r.TransactionalID) && r.ProducerID == h.id() && r.ProducerEpoch == h.epoch() {
 		field(h.Value, "epoch").SetInt(int64(r.ProducerEpoch) + 1)
-		writeMarkers(h.UnsafePointer(), r.Commit) // kfake then answers the request as one that is repeated
+		writeMarkers(h.UnsafePointer(), r.Commit) // kfake then treats the request as a retry
 	}
 	return nil
 }
 
 //go:linkname writeMarkers github.com/twmb/franz-go/pkg/kfake.(*pidinfo).endTx
-func writeMarkers(holder unsafe.Pointer, commit bool)
+func writeMarkers(producer unsafe.Pointer, commit bool)
 
 func (c *coordinator) describe(r *kmsg.DescribeTransactionsRequest) kmsg.Response {
-	answer := r.ResponseKind().(*kmsg.DescribeTransactionsResponse)
+	resp := r.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 	for _, id := range r.TransactionalIDs {
 		s := kmsg.NewDescribeTransactionsResponseTransactionState()
 		s.TransactionalID = id
-		switch h, known := c.holder(id); {
-		case !c.asked(id):
+		switch h, known := c.lookUp(id); {
+		case !c.isCoordinator(id):
 			s.ErrorCode = kerr.NotCoordinator.Code
 		case !known:
 			s.ErrorCode = kerr.TransactionalIDNotFound.Code
 		default:
-			c.fill(&s, h)
+			c.describeEntry(&s, h)
 		}
-		answer.TransactionStates = append(answer.TransactionStates, s)
+		resp.TransactionStates = append(resp.TransactionStates, s)
 	}
-	return answer
+	return resp
 }
 
-func (c *coordinator) fill(s *kmsg.DescribeTransactionsResponseTransactionState, h holder) {
+func (c *coordinator) describeEntry(s *kmsg.DescribeTransactionsResponseTransactionState, h producerEntry) {
 	s.ProducerID = h.id()
 	s.ProducerEpoch = h.epoch()
 	s.TimeoutMillis = int32(field(h.Value, "txTimeout").Int())
-	began := c.past[s.TransactionalID].began
+	began := c.history[s.TransactionalID].began
 	switch {
 	case h.open():
 		s.State, began = "Ongoing", field(h.Value, "txStart").Interface().(time.Time)
@@ -219,7 +225,7 @@ func (c *coordinator) fill(s *kmsg.DescribeTransactionsResponseTransactionState,
 }
 
 func (c *coordinator) describeProducers(r *kmsg.DescribeProducersRequest) kmsg.Response {
-	answer := r.ResponseKind().(*kmsg.DescribeProducersResponse)
+	resp := r.ResponseKind().(*kmsg.DescribeProducersResponse)
 	for _, t := range r.Topics {
 		topic := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
 		for _, n := range t.Partitions {
@@ -234,9 +240,9 @@ func (c *coordinator) describeProducers(r *kmsg.DescribeProducersRequest) kmsg.R
 			}
 			topic.Partitions = append(topic.Partitions, p)
 		}
-		answer.Topics = append(answer.Topics, topic)
+		resp.Topics = append(resp.Topics, topic)
 	}
-	return answer
+	return resp
 }
 
 func (c *coordinator) producersOf(topic string, partition int32) (all []kmsg.DescribeProducersResponseTopicPartitionActiveProducer) {
@@ -271,7 +277,7 @@ func (c *coordinator) producersOf(topic string, partition int32) (all []kmsg.Des
 	return all
 }
 
-// identityIn returns the producer of a transactional request. id is empty for any other request.
+// identityIn returns the transactional id, producer id and epoch of a transactional request. id is empty for any other request.
 func identityIn(request kmsg.Request) (id string, producer int64, epoch int16) {
 	switch r := request.(type) {
 	case *kmsg.AddPartitionsToTxnRequest:
@@ -293,20 +299,21 @@ func identityIn(request kmsg.Request) (id string, producer int64, epoch int16) {
 	return "", 0, 0
 }
 
-func (c *coordinator) unmapped(r kmsg.Request) bool {
+func (c *coordinator) hasWrongProducerID(r kmsg.Request) bool {
 	id, producer, _ := identityIn(r)
-	h, known := c.holder(id)
+	h, known := c.lookUp(id)
 	return id != "" && (!known || h.id() != producer)
 }
 
-func (c *coordinator) outdated(r kmsg.Request) bool {
+func (c *coordinator) hasWrongEpoch(r kmsg.Request) bool {
 	id, _, epoch := identityIn(r)
-	h, known := c.holder(id)
+	h, known := c.lookUp(id)
 	return known && h.epoch() != epoch
 }
 
-// lowerEpochs gives each idempotent producer of a request the lowest epoch that it has in those partitions. It is the condition
-// of a fault that never strikes, because kfake asks that before each partition.
+// lowerEpochs sets kfake's epoch for each idempotent producer in a Produce request to the lowest epoch that the producer has in the
+// request's partitions. It always returns false. It is installed as the condition of a kfake fault only because kfake calls such conditions
+// before each partition.
 func (c *coordinator) lowerEpochs(request kmsg.Request) bool {
 	r := request.(*kmsg.ProduceRequest)
 	if r.TransactionID != nil {
@@ -319,24 +326,24 @@ func (c *coordinator) lowerEpochs(request kmsg.Request) bool {
 			if err != nil || b.ProducerID() < 0 {
 				continue
 			}
-			h := holder{field(c.pids, "ids").MapIndex(reflect.ValueOf(b.ProducerID()))}
+			h := producerEntry{field(c.pids, "ids").MapIndex(reflect.ValueOf(b.ProducerID()))}
 			if !h.IsValid() || field(h.Value, "txid").String() != "" {
 				continue
 			}
-			var here int64
-			if w := entry(field(h.Value, "windows"), c.nameOf(t), p.Partition); w.IsValid() {
-				here = field(w, "epoch").Int()
+			var epoch int64
+			if w := partitionEntry(field(h.Value, "windows"), c.topicName(t), p.Partition); w.IsValid() {
+				epoch = field(w, "epoch").Int()
 			}
-			if was, met := lowest[h.id()]; !met || here < was {
-				lowest[h.id()] = here
-				field(h.Value, "epoch").SetInt(here)
+			if was, met := lowest[h.id()]; !met || epoch < was {
+				lowest[h.id()] = epoch
+				field(h.Value, "epoch").SetInt(epoch)
 			}
 		}
 	}
 	return false
 }
 
-func (c *coordinator) nameOf(t kmsg.ProduceRequestTopic) string {
+func (c *coordinator) topicName(t kmsg.ProduceRequestTopic) string {
 	names := field(field(reflect.ValueOf(c.fake), "data").Addr(), "id2t")
 	if name := names.MapIndex(reflect.ValueOf(t.TopicID).Convert(names.Type().Key())); name.IsValid() {
 		return name.String()
@@ -344,7 +351,8 @@ func (c *coordinator) nameOf(t kmsg.ProduceRequestTopic) string {
 	return t.Topic
 }
 
-// withoutRecords finds the Produce with which a front tests a right. Kafka calls it invalid, where kfake would call it corrupt.
+// withoutRecords reports whether a Produce request has no records. A front sends such a request to test a client's right to write. Kafka
+// rejects it as invalid, whereas kfake would reject it as corrupt.
 func withoutRecords(request kmsg.Request) bool {
 	return !slices.ContainsFunc(request.(*kmsg.ProduceRequest).Topics, func(t kmsg.ProduceRequestTopic) bool {
 		return slices.ContainsFunc(t.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool { return len(p.Records) > 0 })

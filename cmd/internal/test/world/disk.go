@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// This file reads kfake's unexported state, as coordinator.go does. That takes no time, and works while the brokers are down.
+// This file reads kfake's unexported state, as coordinator.go does. Such reads take no virtual time, and work while the brokers are down.
 
 // inspect runs f on kfake's own goroutine.
 func (c *Cluster) inspect(f func(fake reflect.Value)) {
@@ -21,8 +21,8 @@ func (c *Cluster) inspect(f func(fake reflect.Value)) {
 	<-done
 }
 
-// entry returns what one of kfake's tables has for a partition. It is not valid if there is nothing.
-func entry(table reflect.Value, topic string, partition int32) reflect.Value {
+// partitionEntry returns a partition's entry in one of kfake's tables. The result is the invalid Value if the table has no such entry.
+func partitionEntry(table reflect.Value, topic string, partition int32) reflect.Value {
 	of := table.MapIndex(reflect.ValueOf(topic))
 	if !of.IsValid() {
 		return of
@@ -31,20 +31,21 @@ func entry(table reflect.Value, topic string, partition int32) reflect.Value {
 }
 
 func logOf(fake reflect.Value, topic string, partition int32) reflect.Value {
-	return entry(field(field(fake, "data").Addr(), "tps"), topic, partition)
+	return partitionEntry(field(field(fake, "data").Addr(), "tps"), topic, partition)
 }
 
 func shareGroups(fake reflect.Value) reflect.Value {
 	return field(field(fake, "shareGroups").Addr(), "gs")
 }
 
-// Stored returns the records on a partition's disk at the brokers' own offsets, also aborted ones and those that Lockstep hides.
+// Stored returns the records on a partition's disk, at the brokers' own offsets. They include aborted records, and records that Lockstep
+// hides from clients.
 func (c *Cluster) Stored(topic string, partition int32) []*kgo.Record {
 	c.w.Helper()
 	return c.StoredFrom(topic, partition, 0)
 }
 
-// StoredFrom is [Cluster.Stored] from one of the brokers' offsets on.
+// StoredFrom is like [Cluster.Stored], but begins at the brokers' offset from.
 func (c *Cluster) StoredFrom(topic string, partition int32, from int64) []*kgo.Record {
 	c.w.Helper()
 	var batches []byte
@@ -70,12 +71,13 @@ func (c *Cluster) StoredFrom(topic string, partition int32, from int64) []*kgo.R
 	return read.Records
 }
 
-// ShareStart returns the brokers' own offset below which a share group is done with a partition, or -1 if it has none.
+// ShareStart returns a share group's start offset for a partition, as the brokers count offsets. It returns -1 if the group has no start
+// offset.
 func (c *Cluster) ShareStart(group, topic string, partition int32) int64 {
 	start := int64(-1)
 	c.inspect(func(fake reflect.Value) {
 		if g := shareGroups(fake).MapIndex(reflect.ValueOf(group)); g.IsValid() {
-			if p := entry(field(g, "partitions"), topic, partition); p.IsValid() {
+			if p := partitionEntry(field(g, "partitions"), topic, partition); p.IsValid() {
 				start = field(p, "spso").Int()
 			}
 		}
@@ -83,10 +85,10 @@ func (c *Cluster) ShareStart(group, topic string, partition int32) int64 {
 	return start
 }
 
-// raiseShareStarts moves a share group's start up to the log's, as Kafka does. kfake would lock the log's first records without
-// sending them, until it gives them up.
+// raiseShareStarts makes kfake raise a share group's start offset to the log's start offset, as Kafka does. Otherwise kfake would lock the
+// log's first records without sending them, until it gives up on these records.
 func raiseShareStarts(fake *kfake.Cluster) {
-	control(fake, func(r *kmsg.ShareFetchRequest) kmsg.Response {
+	intercept(fake, func(r *kmsg.ShareFetchRequest) kmsg.Response {
 		if r.GroupID == nil {
 			return nil
 		}

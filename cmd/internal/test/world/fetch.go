@@ -7,17 +7,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// listAborted makes kfake list the aborted transactions of a full Fetch answer. It leaves them out if the request's limit ends a
-// partition's records, but not if the partition's own limit does. So the request's limit is shared out among its partitions.
+// listAborted makes kfake list the aborted transactions in a Fetch response that reaches its size limit. kfake omits them if the request's
+// limit ends a partition's records, but not if the partition's own limit does. So listAborted divides the request's limit among the
+// partitions.
 func listAborted(fake *kfake.Cluster) {
-	fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, TopLevel: true, When: shareLimit, Count: -1})
+	fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, TopLevel: true, When: splitMaxBytes, Count: -1})
 }
 
-// shareLimit is the condition of a fault that never strikes, because kfake asks that before it reads the request.
-func shareLimit(request kmsg.Request) bool {
+// splitMaxBytes divides the size limit of a read_committed Fetch among its partitions. It always returns false. It is installed as the
+// condition of a kfake fault only because kfake calls such conditions before it reads the request.
+func splitMaxBytes(request kmsg.Request) bool {
 	const (
 		readCommitted = 1
-		noSession     = -1 // a session has more partitions than its requests name
+		noSession     = -1 // in a fetch session, a request doesn't list all the partitions that it fetches
 	)
 	r := request.(*kmsg.FetchRequest)
 	if r.IsolationLevel != readCommitted || r.SessionEpoch != noSession {

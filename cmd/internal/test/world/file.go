@@ -7,53 +7,56 @@ import (
 	"strings"
 )
 
-// Shape is the kind of an installation.
+// Shape is the topology of a Lockstep installation in a test: which of the two clusters have instances, and in which directions they
+// mirror.
 type Shape string
 
-// These are the shapes.
+// These are the possible topologies.
 const (
-	Alone    Shape = "alone"     // instances in front of the second cluster mirror the first
-	WithPeer Shape = "peer"      // those in front of the first mirror back
-	ReadOnly Shape = "read_only" // like Alone, but the file has clusters, and there is only one mirror
+	Alone    Shape = "alone"     // instances in front of the second cluster mirror the first cluster
+	WithPeer Shape = "peer"      // like Alone, and instances in front of the first cluster mirror back
+	ReadOnly Shape = "read_only" // like Alone, but configured with the key clusters, and with only one mirror
 	TwoSites Shape = "sites"     // all instances serve both clusters, and there is only one mirror
 )
 
-// Mirror is an entry of the configuration's mirrors.
+// Mirror is one entry under the key mirrors in the Lockstep configuration file that a test generates.
 type Mirror struct {
 	Name string
-	Keys string // in YAML's flow style, without the name and the source
+	Keys string // the mirror's keys in YAML's flow style, without the name and the source
 }
 
-// Listener is an entry of the configuration's listeners.
+// Listener is one entry under the key listeners in the Lockstep configuration file that a test generates.
 type Listener struct {
 	Address, AdvertisedHost string
-	// The brokers with the ids below Brokers have a port each, from BrokerPort on.
+	// Each broker with an id below Brokers has its own port. These ports begin at BrokerPort.
 	BrokerPort, Brokers int
 }
 
-// ListenerAt returns a listener whose brokers have the ports after its own.
+// ListenerAt returns a listener at ip and port, whose ports for the brokers follow directly after port.
 func ListenerAt(ip string, port, brokers int) Listener {
 	return Listener{Address: net.JoinHostPort(ip, strconv.Itoa(port)), BrokerPort: port + 1, Brokers: brokers}
 }
 
-// File is the configuration of one instance. It needs no world, so a real process can read it too, also one of an earlier release.
+// File describes the configuration file of one Lockstep instance in a test, and renders it as YAML. It doesn't depend on the simulation, so
+// a real process can read the file too, even a process of an earlier release.
 type File struct {
 	Shape     Shape
 	ID, Admin string
 	// At is the cluster next to which the instance runs: 0 for the first, and 1 for the second.
 	At int
-	// Names and Bootstrap describe the two clusters. Only [TwoSites] and [ReadOnly] have names in their files.
+	// Names and Bootstrap describe the two clusters. The names appear in the file only for the shapes [TwoSites] and [ReadOnly].
 	Names     [2]string
 	Bootstrap [2][]string
 	Mirrors   []Mirror
-	// Plain shows the instance's own cluster, unless the file has clusters. Fronts go with the mirrors, and a peer has none.
+	// Plain is the listener for the instance's own cluster. It is omitted if the file has the key clusters. Fronts has one front for each
+	// mirror. A peer, which runs in front of the first cluster, gets no fronts.
 	Plain  Listener
 	Fronts []Listener
-	// PeerAdmin is the admin address in front of the first cluster.
+	// PeerAdmin is the admin address of the instances in front of the first cluster.
 	PeerAdmin string
-	// These add to each listener and each cluster, after a comma.
+	// ListenerKeys and ClusterKeys are YAML that is added to each listener and each cluster. Each must begin with a comma.
 	ListenerKeys, ClusterKeys string
-	KeysOf                    [2]string // for one cluster
+	KeysOf                    [2]string // like ClusterKeys, but for one cluster each
 	// Lines are further keys at the top level.
 	Lines []string
 }
@@ -84,7 +87,7 @@ func (f File) String() string {
 	} else {
 		listener(f.Plain, "")
 		for n, front := range f.Fronts[:len(f.Fronts)*f.At] {
-			listener(front, ", cutover: "+f.Mirrors[n].Name) // every release knows this name of the key
+			listener(front, ", cutover: "+f.Mirrors[n].Name) // every release accepts the key under this name
 		}
 		line("destination: {%s}", cluster(f.At))
 		source = ", source: {" + cluster(1-f.At) + "}"

@@ -9,27 +9,30 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// upgrader makes kfake treat groups of the consumer protocol (KIP-848) as Kafka 4.1 does, in the points that Lockstep relies on:
+// groupPatcher is a set of request hooks that make kfake, the fake Kafka, treat groups of the consumer protocol (KIP-848) as Kafka 4.1
+// does. It corrects the points that Lockstep relies on:
 //
-//   - A classic group of static members becomes such a group when one of them is replaced, and keeps its assignments.
-//   - An empty one becomes a classic group at a JoinGroup.
-//   - LeaveGroup removes their members.
-//   - ConsumerGroupDescribe names topics and regular expressions, and DescribeGroups doesn't find them.
+//   - A classic group of static members is upgraded to the consumer protocol when one of its members is replaced, and keeps its
+//     assignments.
+//   - An empty group of the consumer protocol becomes a classic group at a JoinGroup.
+//   - LeaveGroup also removes members of the consumer protocol.
+//   - ConsumerGroupDescribe returns topic names and regular expressions, and DescribeGroups doesn't find groups of the consumer protocol.
 //
 // Like [coordinator], it changes kfake's unexported tables. The tests of the part `groups` move such groups on real brokers.
-type upgrader struct{ fake *kfake.Cluster }
+type groupPatcher struct{ fake *kfake.Cluster }
 
-func upgradeGroups(fake *kfake.Cluster) {
-	u := upgrader{fake}
-	controlAlone(fake, u.upgrade)
-	controlAlone(fake, u.downgrade)
-	controlAlone(fake, u.leave)
-	controlAlone(fake, u.describe)
+func patchGroups(fake *kfake.Cluster) {
+	u := groupPatcher{fake}
+	interceptInLoop(fake, u.upgrade)
+	interceptInLoop(fake, u.downgrade)
+	interceptInLoop(fake, u.leave)
+	interceptInLoop(fake, u.describe)
 	fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.DescribeGroups}, When: u.notClassic(), Err: kerr.GroupIDNotFound, Count: -1})
 }
 
-// notClassic returns the condition of a fault, which kfake asks once for each group of a request, in their order.
-func (u upgrader) notClassic() func(kmsg.Request) bool {
+// notClassic returns the condition of a kfake fault that makes DescribeGroups fail for groups of the consumer protocol. kfake calls the
+// condition once for each group of a request, in the request's order.
+func (u groupPatcher) notClassic() func(kmsg.Request) bool {
 	var last kmsg.Request
 	var rest []string
 	return func(r kmsg.Request) (upgraded bool) {
@@ -44,17 +47,17 @@ func (u upgrader) notClassic() func(kmsg.Request) bool {
 	}
 }
 
-// controlAlone runs f on kfake's own goroutine, which would otherwise let sessions expire meanwhile.
-func controlAlone[R kmsg.Request](fake *kfake.Cluster, f func(r R, asked func(group string) bool) kmsg.Response) {
-	control(fake, func(r R) (answer kmsg.Response) {
+// interceptInLoop is like intercept, but runs f on kfake's own goroutine. That goroutine could otherwise expire sessions while f runs.
+func interceptInLoop[R kmsg.Request](fake *kfake.Cluster, f func(r R, asked func(group string) bool) kmsg.Response) {
+	intercept(fake, func(r R) (resp kmsg.Response) {
 		node := int64(fake.CurrentNode())
 		broker := field(reflect.ValueOf(fake), "bs").Type().Elem().Elem()
 		inLoop(fake, func() {
-			answer = f(r, func(group string) bool {
+			resp = f(r, func(group string) bool {
 				return field(reflect.NewAt(broker, coordinatorOf(fake, group)), "node").Int() == node
 			})
 		})
-		return answer
+		return resp
 	})
 }
 
@@ -70,26 +73,27 @@ func stopTimers(group unsafe.Pointer)
 //go:linkname evict github.com/twmb/franz-go/pkg/kfake.(*group).evictConsumerMember
 func evict(group, member unsafe.Pointer)
 
-// group returns kfake's entry for a group of some type.
-func (u upgrader) group(name, typ string) (reflect.Value, bool) {
+// group returns kfake's entry for the named group, and reports whether the group exists and has the type typ.
+func (u groupPatcher) group(name, typ string) (reflect.Value, bool) {
 	g := field(field(reflect.ValueOf(u.fake), "groups").Addr(), "gs").MapIndex(reflect.ValueOf(name))
 	return g, g.IsValid() && field(g, "typ").String() == typ
 }
 
-func (u upgrader) topics(table string) reflect.Value {
+func (u groupPatcher) topics(table string) reflect.Value {
 	return field(field(reflect.ValueOf(u.fake), "data").Addr(), table)
 }
 
-func emptied(m reflect.Value) reflect.Value {
+func resetMap(m reflect.Value) reflect.Value {
 	m.Set(reflect.MakeMap(m.Type()))
 	return m
 }
 
-// upgrade enters each member as one that has left for a restart, whose assignment kfake gives to its successor.
-func (u upgrader) upgrade(r *kmsg.ConsumerGroupHeartbeatRequest, asked func(string) bool) kmsg.Response {
+// upgrade converts a classic group to the consumer protocol when a static member joins with that protocol. It registers each classic member
+// as a static member that has left for a restart, so that kfake gives the member's assignment to its successor.
+func (u groupPatcher) upgrade(r *kmsg.ConsumerGroupHeartbeatRequest, isCoordinator func(string) bool) kmsg.Response {
 	g, classic := u.group(r.Group, "classic")
 	switch {
-	case !classic || !asked(r.Group):
+	case !classic || !isCoordinator(r.Group):
 		return nil
 	case r.MemberEpoch != 0 || r.InstanceID == nil:
 		return nil // The request is not the join of a static member.
@@ -97,18 +101,19 @@ func (u upgrader) upgrade(r *kmsg.ConsumerGroupHeartbeatRequest, asked func(stri
 		return nil // The classic group has no member with this instance id.
 	}
 	stopTimers(g.UnsafePointer())
-	members := emptied(field(g, "consumerMembers"))
+	members := resetMap(field(g, "consumerMembers"))
 	for id, was := range field(g, "members").Seq2() {
 		var subscription kmsg.ConsumerMemberMetadata
 		var assignment kmsg.ConsumerMemberAssignment
-		_ = subscription.ReadFrom(field(was, "join").Interface().(*kmsg.JoinGroupRequest).Protocols[0].Metadata) // a wrong one costs the member its partitions
+		// if it can't be decoded, the member loses its partitions
+		_ = subscription.ReadFrom(field(was, "join").Interface().(*kmsg.JoinGroupRequest).Protocols[0].Metadata)
 		_ = assignment.ReadFrom(field(was, "assignment").Bytes())
 		m := reflect.New(members.Type().Elem().Elem())
 		field(m, "memberID").Set(id)
 		field(m, "memberEpoch").SetInt(-2)
 		field(m, "subscribedTopics").Set(reflect.ValueOf(subscription.Topics))
 		for _, table := range []string{"targetAssignment", "lastReconciledSent"} {
-			assigned := emptied(field(m, table))
+			assigned := resetMap(field(m, table))
 			for _, t := range assignment.Topics {
 				if topic := u.topics("t2id").MapIndex(reflect.ValueOf(t.Topic)); topic.IsValid() {
 					assigned.SetMapIndex(topic, reflect.ValueOf(t.Partitions))
@@ -118,7 +123,7 @@ func (u upgrader) upgrade(r *kmsg.ConsumerGroupHeartbeatRequest, asked func(stri
 		members.SetMapIndex(id, m)
 	}
 	for _, table := range []string{"members", "protocols", "partitionEpochs"} {
-		emptied(field(g, table))
+		resetMap(field(g, table))
 	}
 	field(g, "typ").SetString("consumer")
 	field(g, "groupEpoch").Set(field(g, "generation"))
@@ -126,44 +131,44 @@ func (u upgrader) upgrade(r *kmsg.ConsumerGroupHeartbeatRequest, asked func(stri
 	return nil
 }
 
-func (u upgrader) downgrade(r *kmsg.JoinGroupRequest, asked func(string) bool) kmsg.Response {
+func (u groupPatcher) downgrade(r *kmsg.JoinGroupRequest, isCoordinator func(string) bool) kmsg.Response {
 	g, upgraded := u.group(r.Group, "consumer")
 	switch {
-	case !upgraded || !asked(r.Group):
+	case !upgraded || !isCoordinator(r.Group):
 		return nil
-	case field(g, "consumerMembers").Len() > 0: // Kafka would make it a mixed group, in which no classic member leads
+	case field(g, "consumerMembers").Len() > 0: // Kafka would make this a mixed group, in which no classic member is the leader.
 		return &kmsg.JoinGroupResponse{Version: r.Version, ErrorCode: kerr.InconsistentGroupProtocol.Code}
 	}
 	field(g, "typ").SetString("classic")
 	field(g, "generation").SetZero()
 	field(g, "leader").SetZero()
-	emptied(field(g, "staticMembers"))
+	resetMap(field(g, "staticMembers"))
 	return nil
 }
 
-func (u upgrader) leave(r *kmsg.LeaveGroupRequest, asked func(string) bool) kmsg.Response {
+func (u groupPatcher) leave(r *kmsg.LeaveGroupRequest, isCoordinator func(string) bool) kmsg.Response {
 	g, upgraded := u.group(r.Group, "consumer")
-	if !upgraded || !asked(r.Group) {
+	if !upgraded || !isCoordinator(r.Group) {
 		return nil
 	}
-	answer := r.ResponseKind().(*kmsg.LeaveGroupResponse)
+	resp := r.ResponseKind().(*kmsg.LeaveGroupResponse)
 	for _, leaving := range r.Members {
 		code := kerr.UnknownMemberID.Code
 		if m := field(g, "consumerMembers").MapIndex(reflect.ValueOf(leaving.MemberID)); m.IsValid() {
 			evict(g.UnsafePointer(), m.UnsafePointer())
 			code = 0
 		}
-		answer.Members = append(answer.Members, kmsg.LeaveGroupResponseMember{MemberID: leaving.MemberID, ErrorCode: code})
+		resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{MemberID: leaving.MemberID, ErrorCode: code})
 	}
-	return answer
+	return resp
 }
 
-func (u upgrader) describe(r *kmsg.ConsumerGroupDescribeRequest, asked func(string) bool) kmsg.Response {
-	answer := r.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
+func (u groupPatcher) describe(r *kmsg.ConsumerGroupDescribeRequest, isCoordinator func(string) bool) kmsg.Response {
+	resp := r.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
 	for _, name := range r.Groups {
 		d := kmsg.ConsumerGroupDescribeResponseGroup{Group: name}
 		switch g, upgraded := u.group(name, "consumer"); {
-		case !asked(name):
+		case !isCoordinator(name):
 			d.ErrorCode = kerr.NotCoordinator.Code
 		case !upgraded:
 			d.ErrorCode = kerr.GroupIDNotFound.Code
@@ -179,12 +184,12 @@ func (u upgrader) describe(r *kmsg.ConsumerGroupDescribeRequest, asked func(stri
 				}
 			}
 		}
-		answer.Groups = append(answer.Groups, d)
+		resp.Groups = append(resp.Groups, d)
 	}
-	return answer
+	return resp
 }
 
-func (u upgrader) member(m reflect.Value) kmsg.ConsumerGroupDescribeResponseGroupMember {
+func (u groupPatcher) member(m reflect.Value) kmsg.ConsumerGroupDescribeResponseGroupMember {
 	assignment := func(table string) (a kmsg.Assignment) {
 		for id, partitions := range field(m, table).Seq2() {
 			if name := u.topics("id2t").MapIndex(id); name.IsValid() {

@@ -14,54 +14,59 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
-// These ports are the same on every instance. The fronts of further mirrors follow FrontPort.
+// These ports are the same on every instance. The fronts of further mirrors use the ports after FrontPort.
 const (
 	FrontPort = 9092
 	PlainPort = 9192
 	AdminPort = 9644
 )
 
-// Plan describes an installation. A change of its shape or of any keys shows in the files that are made afterwards.
+// Plan describes the Lockstep installation that [World.Install] builds for a test: its topology, clusters, instances and configuration
+// keys. A later change to the shape or the keys affects the configuration files that are generated afterwards.
 type Plan struct {
 	Shape Shape
-	// Names are those of the clusters and of their sites, by default "old" and "new".
+	// Names holds the names of the two clusters and their sites, by default "old" and "new".
 	Names [2]string
-	// Instances has the ids of those next to each cluster.
+	// Instances holds, for each cluster, the ids of the instances next to it.
 	Instances [2][]string
-	// Brokers is their number in each cluster, and Fake adds to their options. FakeOf does so for one cluster.
+	// Brokers is the number of brokers in each cluster. Fake holds further kfake options for both clusters, and FakeOf for each single
+	// cluster.
 	Brokers int
 	Fake    []kfake.Opt
 	FakeOf  [2][]kfake.Opt
-	// Balanced puts the instances behind load balancers. At [TwoSites], all share that of the second site.
+	// Balanced puts the instances behind load balancers. With [TwoSites], all instances share the second site's load balancer.
 	Balanced bool
-	// Dir gets a folder for each instance. By default it is the test's, which shows the ends of the logs if it fails.
+	// Dir is the folder in which each instance gets a subfolder. By default it is the test's temporary folder, and then a failed test
+	// prints the end of each instance's log.
 	Dir string
 
-	// These go into each [File].
+	// These fields are copied into each instance's [File].
 	Mirrors                   []Mirror
 	ListenerKeys, ClusterKeys string
 	Lines                     []string
 }
 
-// Installation is two clusters, and the instances next to them.
+// Installation is a simulated Lockstep installation for a test: two fake Kafka clusters, and the instances next to them.
 type Installation struct {
 	Plan
 	Sites [2]*Site
 	w     *World
 }
 
-// Site is a cluster with the instances next to it.
+// Site is one of the two sites of a simulated installation: a fake Kafka cluster with the Lockstep instances next to it.
 type Site struct {
 	Name    string
 	Cluster *Cluster
 	Nodes   []*Node
-	// Host is what clients dial: the balancer, or else the first instance. It is empty without instances.
+	// Host is the address that clients dial: the load balancer's, or without a load balancer the first instance's. It is empty if the site
+	// has no instances.
 	Host string
 	// Balancer may be nil. It has no servers at first.
 	Balancer *simnet.Balancer
 }
 
-// Node is where an instance runs, whether it does now or not.
+// Node is the simulated machine of one Lockstep instance, with its id, IP address and folder. A test uses it to configure, start and
+// restart the instance.
 type Node struct {
 	ID, IP, Dir string
 	Site        *Site
@@ -81,7 +86,8 @@ func (w *World) Install(p Plan) *Installation {
 		ip := func(host int) string { return fmt.Sprintf("127.0.%d.%d", at+1, host) }
 		s := &Site{Name: name, Cluster: w.Cluster(ClusterOptions{
 			ID: name, Site: name, IP: ip(1), Brokers: p.Brokers,
-			Fake: append(slices.Concat(p.Fake, p.FakeOf[at]), kfake.MaxVersions(kversion.V4_3_0())), // left alone, kfake plays a Kafka that is not released yet
+			// by default, kfake imitates a Kafka version that is not released yet
+			Fake: append(slices.Concat(p.Fake, p.FakeOf[at]), kfake.MaxVersions(kversion.V4_3_0())),
 		})}
 		for n, id := range p.Instances[at] {
 			s.Nodes = append(s.Nodes, &Node{ID: id, IP: ip(11 + n), Dir: filepath.Join(in.Dir, id), Site: s, in: in})
@@ -101,25 +107,25 @@ func (w *World) Install(p Plan) *Installation {
 	return in
 }
 
-// Nodes returns those of the second site, and then those of the first.
+// Nodes returns the nodes of the second site, followed by the nodes of the first site.
 func (in *Installation) Nodes() []*Node { return slices.Concat(in.Sites[1].Nodes, in.Sites[0].Nodes) }
 
 func (in *Installation) showLogs() {
 	for _, n := range in.Nodes() {
-		log := n.Logged()
+		log := n.ReadLog()
 		if in.w.Failed() {
 			in.w.Logf("the log of %s:\n%s", n.ID, log[max(len(log)-12000, 0):])
 		}
 	}
 }
 
-// Address returns what clients dial for a port of the site's instances.
+// Address returns the address that clients dial to reach the given port of the site's instances.
 func (s *Site) Address(port int) string { return fmt.Sprint(s.Host, ":", port) }
 
-// Address returns that of one of the instance's ports.
+// Address returns the address of the given port on the node.
 func (n *Node) Address(port int) string { return fmt.Sprint(n.IP, ":", port) }
 
-// File returns the instance's configuration, as the guides have it.
+// File returns the instance's configuration, in the form that the guides describe.
 func (n *Node) File() File {
 	in := n.in
 	listener := func(port, brokerPort int) Listener {
@@ -146,7 +152,7 @@ func (n *Node) File() File {
 	return f
 }
 
-// Save writes the instance's file. The rename keeps a running instance from reading half of it.
+// Save writes the instance's configuration file. It renames a temporary file, so that a running instance never reads a partial file.
 func (n *Node) Save(f File) error {
 	path := filepath.Join(n.Dir, "lockstep.yaml")
 	if err := os.WriteFile(path+".new", []byte(f.String()), 0o600); err != nil {
@@ -160,8 +166,8 @@ func (n *Node) Serve() (*Instance, error) {
 	return n.in.w.Serve(n.Site.Name, filepath.Join(n.Dir, "lockstep.yaml"), filepath.Join(n.Dir, "log"))
 }
 
-// Logged returns what all runs of the instance have logged.
-func (n *Node) Logged() string {
-	text, _ := os.ReadFile(filepath.Join(n.Dir, "log")) // one that has never run has none
+// ReadLog returns what all runs of the instance have logged.
+func (n *Node) ReadLog() string {
+	text, _ := os.ReadFile(filepath.Join(n.Dir, "log")) // an instance that has never run has no log
 	return string(text)
 }

@@ -18,7 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
-// Instance is a `lockstep serve`.
+// Instance is one run of `lockstep serve` inside the test process, on a simulated host. A test uses it to reload, freeze, shut down or kill
+// the instance.
 type Instance struct {
 	host   *simnet.Host
 	log    *os.File
@@ -29,8 +30,8 @@ type Instance struct {
 	err    error
 }
 
-// Serve starts an instance on a new host with the name of its id, and appends its log to a file. The instance is
-// killed when the world ends.
+// Serve starts an instance on a new host that is named after the instance's id. The instance appends its log to logFile, and is killed when
+// w ends.
 func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
 	c, err := config.Load(configFile)
 	if err != nil {
@@ -66,8 +67,8 @@ func (w *World) Serve(site, configFile, logFile string) (*Instance, error) {
 	return i, nil
 }
 
-// auditedLog ends an instance whose audit finds anything, as a panic would. The audit does the work that it finds, so no
-// other check could tell that a wake-up was missing.
+// auditedLog is a log writer that ends the instance, as a panic would, when Lockstep logs that its periodic audit has found missed work.
+// The audit then does that work itself, so no other check could detect that a wake-up was missing.
 type auditedLog struct {
 	to    io.Writer
 	end   func()
@@ -88,7 +89,8 @@ func (l *auditedLog) err() error {
 	return nil
 }
 
-// AwaitReady returns when the instance serves clients, or with an error if it has ended or takes longer than limit.
+// AwaitReady waits until the instance serves clients. It returns an error if the instance ends first, or if the wait takes longer than
+// limit.
 func (i *Instance) AwaitReady(limit time.Duration) error {
 	select {
 	case <-i.ready:
@@ -100,7 +102,7 @@ func (i *Instance) AwaitReady(limit time.Duration) error {
 	}
 }
 
-// Alive reports whether the instance has not ended.
+// Alive reports whether the instance is still running.
 func (i *Instance) Alive() bool {
 	select {
 	case <-i.done:
@@ -110,10 +112,10 @@ func (i *Instance) Alive() bool {
 	}
 }
 
-// Err returns why the instance has ended. Call it only after that.
+// Err returns the error with which the instance has ended. Call it only after the instance has ended.
 func (i *Instance) Err() error { return i.err }
 
-// Signal makes the instance read its file again, as SIGHUP does.
+// Signal makes the instance reload its configuration file, as SIGHUP does.
 func (i *Instance) Signal(s os.Signal) error {
 	select {
 	case i.reload <- s:
@@ -122,10 +124,10 @@ func (i *Instance) Signal(s os.Signal) error {
 	return nil
 }
 
-// SetFrozen is SIGSTOP or SIGCONT.
+// SetFrozen suspends or resumes the instance's network traffic, to simulate SIGSTOP or SIGCONT.
 func (i *Instance) SetFrozen(frozen bool) { i.host.SetFrozen(frozen) }
 
-// Kill is SIGKILL. The instance's goroutines end a little later, but can't be heard any more.
+// Kill simulates SIGKILL. The instance's goroutines end a little later, but can no longer use the network or write to the log.
 func (i *Instance) Kill() error {
 	i.host.Kill()
 	_ = i.log.Close()
@@ -133,7 +135,7 @@ func (i *Instance) Kill() error {
 	return nil
 }
 
-// Stop is SIGTERM, and SIGKILL after a limit.
+// Stop shuts the instance down, as SIGTERM does. If that takes longer than limit, Stop kills the instance and returns an error.
 func (i *Instance) Stop(limit time.Duration) error {
 	i.cancel()
 	select {
@@ -144,14 +146,14 @@ func (i *Instance) Stop(limit time.Duration) error {
 	}
 }
 
-// Shell runs a line that begins with "lockstep " on a host, as a shell would in a folder with a lockstep.yaml. It knows
-// single quotes, and nothing else of a shell.
+// Shell runs a command line that begins with "lockstep " on a simulated host, as a shell would in the folder dir, which has a
+// lockstep.yaml. Of a shell's syntax, it supports only single quotes and backslashes.
 func (w *World) Shell(ctx context.Context, on *simnet.Host, dir, line string) (stdout, stderr string, code int) {
-	args := words(line)[1:]
+	args := splitWords(line)[1:]
 	if !slices.Contains(args, "--config") && !slices.Contains(args, "--admin") {
 		args = append(args, "--config", "lockstep.yaml")
 	}
-	// All worlds share the process's folder.
+	// All simulations share the process's working directory, so relative paths are resolved against dir.
 	for i := 1; i < len(args); i++ {
 		if slices.Contains([]string{"--config", "--input", "--output"}, args[i-1]) && !filepath.IsAbs(args[i]) {
 			args[i] = filepath.Join(dir, args[i])
@@ -162,7 +164,7 @@ func (w *World) Shell(ctx context.Context, on *simnet.Host, dir, line string) (s
 	return out.String(), problems.String(), code
 }
 
-func words(line string) (all []string) {
+func splitWords(line string) (all []string) {
 	var word strings.Builder
 	var begun, quoted, escaped bool
 	for _, c := range line + " " {

@@ -13,13 +13,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Moments returns the steps of a planned switch at which somebody can meddle, in their order. Each is just before a ledger takes the
-// write that it is named after.
+// Moments returns the points of a planned switch at which a test can interfere, in their order. Each point is just before a ledger accepts
+// the write after which the point is named.
 func Moments() []string {
 	return []string{"armed", "prepared", "fenced", "drained", "complete", "held", "pointed"}
 }
 
-// momentOf returns the one that a batch for a ledger stands for, or "".
+// momentOf returns which of the [Moments] a batch that is written to a ledger represents, or "".
 func momentOf(batch []byte) string {
 	has := func(text string) bool { return bytes.Contains(batch, []byte(text)) }
 	switch state := has("n//switch."); {
@@ -41,64 +41,70 @@ func momentOf(batch []byte) string {
 	return ""
 }
 
-// Acts returns what somebody can do to a topic at the brokers. Each but none and delete ends with a record.
+// Acts returns the actions that a test can perform on a topic directly at the brokers. Each action except "none" and "delete" ends by
+// writing a record.
 func Acts() []string { return []string{"none", "write", "grow", "create", "replace", "delete"} }
 
-// Questions returns the kinds of requests that a cluster can fail.
-func Questions() []string {
+// RequestKinds returns the kinds of requests that a [Meddling] can make a cluster fail.
+func RequestKinds() []string {
 	return []string{"none", "topics", "offsets", "transactions", "groups", "configs"}
 }
 
-// asks reports whether a request is of one of the [Questions], or for "log ends" of those that a switch itself reads.
-func asks(r kmsg.Request, question string) bool {
+// isOfKind reports whether r is of the given kind, which is one of the [RequestKinds] or "log ends". The kind "log ends" matches only the
+// ListOffsets requests that a switch itself sends.
+func isOfKind(r kmsg.Request, kind string) bool {
 	switch r := r.(type) {
 	case *kmsg.MetadataRequest:
-		return question == "topics" && r.Topics == nil
+		return kind == "topics" && r.Topics == nil
 	case *kmsg.ListOffsetsRequest:
-		return question == "offsets" || (question == "log ends" && r.ReplicaID == -2)
+		return kind == "offsets" || (kind == "log ends" && r.ReplicaID == -2)
 	case *kmsg.ListTransactionsRequest:
-		return question == "transactions"
+		return kind == "transactions"
 	case *kmsg.ListGroupsRequest:
-		return question == "groups"
+		return kind == "groups"
 	case *kmsg.DescribeConfigsRequest:
-		return question == "configs"
+		return kind == "configs"
 	}
 	return false
 }
 
-// Meddling is what happens past the fronts at one moment of the next switch, on the cluster that the clients leave.
+// Meddling describes how a test interferes with the next planned switch. At a chosen moment of the switch, the test bypasses the fronts and
+// changes a topic on the cluster that the clients are leaving. It can also make requests to that cluster fail.
 type Meddling struct {
 	From, To *Cluster
 	Moment   string
 	Act      string
-	Topic    string // with two partitions, unless the act creates it
-	Do       func() // runs before the act, unless it is nil
-	// From then on, that cluster closes the connection at each Question of a kind, For a while.
-	Question string
-	For      time.Duration
+	Topic    string // has two partitions; it must exist unless the act creates it
+	Do       func() // if not nil, runs before the act
+	// After the act, the cluster From closes the connection at each request of the kind RequestKind, for the duration For.
+	RequestKind string
+	For         time.Duration
 }
 
-// Meddled is what has come of it.
-type Meddled struct {
-	Reached bool // the switch has got to the moment
-	// Excepts says that the moment was an owner's answer which names partitions that stop before the decision.
-	Excepts bool
-	Record  *kgo.Record // nil unless one was acknowledged
-	Err     error       // of the act
+// MeddleResult is the result of a test's interference with a switch (a [Meddling]): whether the switch reached the chosen moment, and which
+// record was written directly to the brokers.
+type MeddleResult struct {
+	Reached bool // the switch has reached the chosen moment
+	// HasExceptions is true if the chosen moment was an instance's report of a complete copy, and that report lists partitions that fail
+	// over before the switch's decision.
+	HasExceptions bool
+	Record        *kgo.Record // nil unless a record was acknowledged
+	Err           error       // the act's error
 }
 
-// Meddle lies in wait until end is called.
-func (w *World) Meddle(m Meddling) (end func() Meddled) {
+// Meddle installs hooks on both clusters that carry out m when a switch reaches the chosen moment. The returned function disables the
+// hooks, and returns the result.
+func (w *World) Meddle(m Meddling) (end func() MeddleResult) {
 	cl := w.Client(w.Net.Host(m.From.o.Site, "meddler"), m.From.Addr(0),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0),
 		kgo.DisableIdempotentWrite())
 	var mu sync.Mutex
-	var got Meddled
+	var got MeddleResult
 	var acting sync.WaitGroup
 	var failsUntil time.Time
 	var armed, over bool
-	// look says what a cluster is to do about a request.
-	look := func(c *Cluster, r kmsg.Request) (act, fail, drop bool) {
+	// decide returns what the cluster c must do at the request r: carry out the act, fail the request, or drop the hook.
+	decide := func(c *Cluster, r kmsg.Request) (act, fail, drop bool) {
 		mu.Lock()
 		defer mu.Unlock()
 		if p, ok := r.(*kmsg.ProduceRequest); ok && !over && !got.Reached {
@@ -106,7 +112,7 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 				act = act || slices.ContainsFunc(t.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool {
 					moment := momentOf(p.Records)
 					armed = armed || moment == "armed"
-					got.Excepts = moment == "complete" && bytes.Contains(p.Records, []byte(`"except"`))
+					got.HasExceptions = moment == "complete" && bytes.Contains(p.Records, []byte(`"except"`))
 					return armed && moment == m.Moment
 				})
 			}
@@ -115,11 +121,11 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 			got.Reached = true
 			acting.Add(1)
 		}
-		return act, !over && c == m.From && time.Now().Before(failsUntil) && asks(r, m.Question), over
+		return act, !over && c == m.From && time.Now().Before(failsUntil) && isOfKind(r, m.RequestKind), over
 	}
 	for _, c := range []*Cluster{m.From, m.To} {
 		c.Control(func(r kmsg.Request) (kmsg.Response, error, bool) {
-			switch act, fail, drop := look(c, r); {
+			switch act, fail, drop := decide(c, r); {
 			case drop:
 				c.DropControl()
 			case fail:
@@ -142,7 +148,7 @@ func (w *World) Meddle(m Meddling) (end func() Meddled) {
 			return nil, nil, false
 		})
 	}
-	return func() Meddled {
+	return func() MeddleResult {
 		mu.Lock()
 		over = true
 		mu.Unlock()
@@ -177,8 +183,8 @@ func (m Meddling) act(ctx context.Context, cl *kgo.Client) (_ *kgo.Record, err e
 	return record, nil
 }
 
-// Finds reports whether a client, which it closes, can read the record.
-func (m Meddled) Finds(ctx context.Context, cl *kgo.Client) bool {
+// CanRead reports whether cl can read m.Record. It closes cl.
+func (m MeddleResult) CanRead(ctx context.Context, cl *kgo.Client) bool {
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

@@ -1,10 +1,11 @@
-// Package world runs clusters, instances of Lockstep, command lines and clients in one process and in virtual time. Only
-// waits and round trips take time there, so a test's outcome doesn't depend on how busy the machine is, and an hour
-// passes in seconds. The clusters are kfake's, and the network is simnet's.
+// Package world runs clusters, Lockstep instances, command lines and clients in one process and in virtual time. Only waits and network
+// round trips take virtual time. So a test's outcome doesn't depend on how busy the machine is, and an hour passes in seconds. kfake
+// provides the clusters, and simnet provides the network.
 //
-// [World.Install] builds an installation of any [Shape]. A rig with clusters or addresses of its own fills a [File] itself.
+// [World.Install] builds an installation of any [Shape]. A test that has its own clusters or addresses fills in a [File] itself.
 //
-// Its tests need the build tag synctests, with which kgo's locks let the clock go on.
+// Tests that use this package need the build tag synctests. Without the tag, a goroutine that waits for one of kgo's locks halts the
+// virtual clock.
 package world
 
 import (
@@ -20,37 +21,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
 )
 
-// Options describe a world.
+// Options configures the simulated environment that [Run] creates for a test.
 type Options struct {
-	// Net has a latency of 250 µs unless it says otherwise.
+	// Net configures the simulated network. The default latency is 250 µs.
 	Net simnet.Options
-	// Main runs a command line, without the program's name, and returns its exit code. Only package main has one.
+	// Main runs a Lockstep command line, without the program's name, and returns its exit code. Only package main has such a function.
 	Main func(ctx context.Context, args []string, stdout, stderr io.Writer) int
-	// Label goes on the world's goroutines, so that the trace of a panic says what was played.
+	// Label is attached to the simulation's goroutines, so that the trace of a panic shows which history was running.
 	Label string
 }
 
-// World is one bubble of testing/synctest.
+// World is the simulated environment of one test, in which fake Kafka clusters, Lockstep instances and clients run on a simulated network.
+// It is one bubble of testing/synctest, so its clock is virtual.
 type World struct {
 	*bubble.T
 	main    func(ctx context.Context, args []string, stdout, stderr io.Writer) int
-	hasACLs atomic.Bool // see hideAuthorizer
+	hasACLs atomic.Bool // an ACL has been created on some cluster; see hideAuthorizer
 }
 
-// Require leaves a test out if it was built without the tag synctests.
+// Require skips the test if it was built without the tag synctests.
 func Require(t testing.TB) {
 	t.Helper()
 	bubble.Require(t)
 }
 
-// Run calls f in a new world. All that f has started through the world ends with it, and any goroutine that is left
-// then is a fault.
+// Run calls f in a new [World]. Everything that f has started through the World ends when f returns. Any goroutine that is still running
+// then fails the test.
 func Run(t *testing.T, o Options, f func(*World)) {
 	t.Helper()
 	bubble.Run(t, bubble.Options{Net: o.Net, Label: o.Label}, func(t *bubble.T) { f(&World{T: t, main: o.Main}) })
 }
 
-// Client returns a client on a host. It ends with the world.
+// Client returns a Kafka client that runs on the given host. The client is closed when w ends.
 func (w *World) Client(on *simnet.Host, bootstrap string, opts ...kgo.Opt) *kgo.Client {
 	w.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{

@@ -81,7 +81,7 @@ func (s *twoSites) tells(line string, code int, pattern string) {
 
 func (s *twoSites) keepsNoSecret() {
 	for site, c := range s.clusters {
-		stored := s.node(site).Logged()
+		stored := s.node(site).ReadLog()
 		for p := range int32(ledger.Partitions) {
 			for _, r := range c.Stored("__lockstep_ledger", p) {
 				if strings.Contains(string(r.Key), "needs") {

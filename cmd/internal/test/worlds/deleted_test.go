@@ -107,8 +107,8 @@ func TestAWaveWaitsForAnInputThatIsCopiedAnew(t *testing.T) {
 					exitFailed: "lockstep delete .*--topic alpha",
 				}[code])
 				if code == 0 {
-					found := world.Meddled{Record: &kgo.Record{Topic: "alpha", Value: []byte("new")}}
-					require.True(s, found.Finds(s.Context(), s.Connect("tool", s.Front("dc1"))))
+					found := world.MeddleResult{Record: &kgo.Record{Topic: "alpha", Value: []byte("new")}}
+					require.True(s, found.CanRead(s.Context(), s.Connect("tool", s.Front("dc1"))))
 				}
 			}, "alpha", "beta", "gamma")
 		})

@@ -115,12 +115,12 @@ func TestMembersOutlastAFrontThatStaysShut(t *testing.T) {
 				a.joinAll()
 				a.unnoticed(func() {
 					defer a.Meddle(world.Meddling{
-						From:     a.Source,
-						To:       a.Destination,
-						Moment:   "fenced",
-						Act:      "none",
-						Question: "log ends",
-						For:      80 * time.Second,
+						From:        a.Source,
+						To:          a.Destination,
+						Moment:      "fenced",
+						Act:         "none",
+						RequestKind: "log ends",
+						For:         80 * time.Second,
 					})()
 					began := time.Now()
 					a.Says("switch --to new --max-pause "+pause, exit, "")

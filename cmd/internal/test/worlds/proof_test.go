@@ -55,13 +55,13 @@ func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
 			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
 				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
 				m := world.Meddling{
-					From:     s.Source,
-					To:       s.Destination,
-					Moment:   c.moment,
-					Act:      c.act,
-					Topic:    "alpha",
-					Question: cmp.Or(c.question, "none"),
-					For:      time.Hour,
+					From:        s.Source,
+					To:          s.Destination,
+					Moment:      c.moment,
+					Act:         c.act,
+					Topic:       "alpha",
+					RequestKind: cmp.Or(c.question, "none"),
+					For:         time.Hour,
 				}
 				if c.act == "create" {
 					m.Topic = "fresh"
@@ -78,7 +78,7 @@ func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
 				require.Contains(s, said, c.says)
 				require.Equal(s, c.says == assured, strings.Contains(said, "Nothing is missing"), said)
 				if got.Record != nil && (c.says == assured || c.want == stayed) {
-					require.True(s, got.Finds(s.Context(), s.Connect("reader", s.Front("dc1"))))
+					require.True(s, got.CanRead(s.Context(), s.Connect("reader", s.Front("dc1"))))
 				}
 			}, "alpha", "beta", "gamma")
 		})
@@ -104,13 +104,13 @@ func TestW39TheWayBackOvertakesTheLastReading(t *testing.T) {
 				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
 				time.Sleep(checkpointed)
 				end := s.Meddle(world.Meddling{
-					From:     s.Source,
-					To:       s.Destination,
-					Moment:   "pointed",
-					Act:      c.act,
-					Topic:    "alpha",
-					Question: "log ends",
-					For:      3 * time.Second,
+					From:        s.Source,
+					To:          s.Destination,
+					Moment:      "pointed",
+					Act:         c.act,
+					Topic:       "alpha",
+					RequestKind: "log ends",
+					For:         3 * time.Second,
 				})
 				out, _ := s.Run("switch --to new --json")
 				require.True(s, end().Reached, out)

@@ -132,7 +132,7 @@ func (s *swapping) showsNoSecret() {
 		var overview json.RawMessage
 		require.NoError(s, s.get(site, "/v1/overview", &overview))
 		checked, _ := s.try(site, "check --json")
-		all := s.node(site).Logged() + string(overview) + checked
+		all := s.node(site).ReadLog() + string(overview) + checked
 		for p := range int32(ledger.Partitions) {
 			for _, r := range c.Stored("__lockstep_ledger", p) {
 				all += string(r.Value)
@@ -191,7 +191,7 @@ func TestASwitchFindsAKeyThatWasRevokedSinceItsTrial(t *testing.T) {
 		said, code := s.try(standby, "switch --to standby")
 		require.Equal(s, 1, code, said)
 		require.Regexp(s, `(?s)instance\s+at-primary.*"app"\s+fails`, said)
-		require.NotContains(s, s.node(primary).Logged(), "closes one connection")
+		require.NotContains(s, s.node(primary).ReadLog(), "closes one connection")
 
 		s.enter("KEY2", primary)
 		time.Sleep(time.Minute)

@@ -117,7 +117,7 @@ func TestRemovingReadOnlyMirrorsBothWays(t *testing.T) {
 		s.plan.Shape = world.TwoSites
 		require.NoError(s, s.node(standby).Save(s.node(standby).File()))
 		time.Sleep(10 * time.Second)
-		require.Regexp(s, `restart for them.*clusters`, s.node(standby).Logged())
+		require.Regexp(s, `restart for them.*clusters`, s.node(standby).ReadLog())
 		s.inNames("list --admin "+instanceIP(standby)+":9644 --cluster primary", "cluster primary is read_only")
 
 		s.start(primary)
