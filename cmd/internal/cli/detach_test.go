@@ -11,7 +11,7 @@ import (
 )
 
 // The stories of detach stand here to play in virtual time, because they need the command line.
-func leave(t *testing.T, story func(testing.TB, leaving.Stage)) {
+func leave(t *testing.T, story func(testing.TB, leaving.Env)) {
 	t.Parallel()
 	leaving.InWorld(t, Execute, story)
 }
@@ -28,7 +28,7 @@ func TestFillerIsNobodysRecords(t *testing.T) { leave(t, leaving.FillerIsBack) }
 
 func TestH26LagDoesNotCountTheJump(t *testing.T) { leave(t, leaving.LagAfterTheJump) }
 
-func TestGroupsWithMetadataWaitForTheLevel(t *testing.T) { leave(t, leaving.MetadataAtTheLevel) }
+func TestGroupsWithMetadataWaitForTheLevel(t *testing.T) { leave(t, leaving.MetadataWithSameOffsets) }
 
 func TestGroupsWithMetadataWaitAfterATranslation(t *testing.T) {
 	leave(t, leaving.MetadataInATranslation)

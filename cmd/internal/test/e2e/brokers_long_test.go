@@ -338,7 +338,7 @@ func TestDestinationComesBackEmpty(t *testing.T) {
 		began := time.Now()
 		appendBatch(ctx, t, src.Bootstrap(), topic, "c=3")
 		l.WaitPosition(ctx, topic, 0, int64(3+i))
-		l.LookAnew()
+		l.RestartReadProxies()
 		l.WaitCaughtUp(ctx, topic, 1)
 		t.Logf("mirrored again after %v", time.Since(began))
 		require.Len(t, l.CompareRaw(ctx, topic, 0), 3+i)

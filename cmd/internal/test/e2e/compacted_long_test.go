@@ -66,7 +66,7 @@ func TestCompactedFailback(t *testing.T) {
 	putKeyed(ctx, t, l.Front(), exampleTopic, 2, "b2")
 	l.FailBack(ctx)
 	follows(ctx, l, a)
-	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, l.Look(a), exampleTopic))
+	require.Regexp(t, `^0\(0\) a0, 1\(0\) a1, 2\(\d+\) b2$`, log(ctx, t, l.ReadAddr(a), exampleTopic))
 	require.Contains(t, l.Log(), "clients read the old copy")
 	until(ctx, t, "the switch, in the log", func() bool { return strings.Contains(l.Log(), "clients read the new copy") })
 	require.Eventually(t, func() bool {
@@ -78,7 +78,7 @@ func TestCompactedFailback(t *testing.T) {
 	base, err := content.Produce(ctx, a.Bootstrap(), exampleTopic, 0, content.Batch(1_700_000_000_000, "a0", "past the proxy"))
 	require.NoError(t, err)
 	require.Greater(t, base, int64(5), "physical: all of it is there twice")
-	before := log(ctx, t, l.Look(a), exampleTopic)
+	before := log(ctx, t, l.ReadAddr(a), exampleTopic)
 	p := failOver(ctx, t, l, e2e.Primary, exampleTopic)
 	require.EqualValues(t, 3, p.LMO)
 	require.Equal(t, before, log(ctx, t, l.Front(), exampleTopic))

@@ -12,10 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// both isolation levels: through the proxy a mirror topic reads the same in both.
-var levels = []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted}
+// isolationLevels lists both isolation levels. A mirrored topic must return the same records through the proxy at both levels.
+var isolationLevels = []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted}
 
-// SourceRecs is what a read_committed reader of the source gets: what every reader through the proxy has to get.
+// SourceRecs returns the records that a read_committed consumer gets from the source. Every consumer of the copy must get the same records
+// through the proxy.
 func (l *Lockstep) SourceRecs(ctx context.Context, topic string, partition int32) []oracle.Rec {
 	l.t.Helper()
 	recs, err := oracle.Dump(ctx, l.setup.Source.Bootstrap(), topic, partition, oracle.ReadCommitted)
@@ -25,23 +26,23 @@ func (l *Lockstep) SourceRecs(ctx context.Context, topic string, partition int32
 	return recs
 }
 
-// WaitCaughtUp waits until ListOffsets through the proxy says that every partition has the source's last record. Nothing
-// may be written to the source meanwhile. An end beyond the source's fails the test.
+// WaitCaughtUp waits until ListOffsets through the proxy shows that every partition of the copy has the source's last record. Nothing may
+// be written to the source meanwhile. The test fails if the copy's end offset is higher than the source's.
 func (l *Lockstep) WaitCaughtUp(ctx context.Context, topic string, partitions int32) {
 	l.t.Helper()
 	l.waitEnds(ctx, topic, partitions, false)
 }
 
-// WaitCut is WaitCaughtUp after the source lost records: until Lockstep has seen that, it shows the old branch, whose
-// end may lie beyond the source's.
-func (l *Lockstep) WaitCut(ctx context.Context, topic string, partitions int32) {
+// WaitTruncated is like WaitCaughtUp, for use after the source has lost records. The copy's end offset may be higher than the source's for
+// a while, because Lockstep shows the lost records until it has noticed the loss.
+func (l *Lockstep) WaitTruncated(ctx context.Context, topic string, partitions int32) {
 	l.t.Helper()
 	l.waitEnds(ctx, topic, partitions, true)
 }
 
 func (l *Lockstep) waitEnds(ctx context.Context, topic string, partitions int32, beyond bool) {
 	l.t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitLimit)
 	defer cancel()
 	began := time.Now()
 	defer func() { l.t.Logf("%s caught up after %.1fs", topic, time.Since(began).Seconds()) }()
@@ -60,24 +61,24 @@ func (l *Lockstep) waitEnds(ctx context.Context, topic string, partitions int32,
 	}
 }
 
-// WaitSourceEnd waits until the copy shows the source's stable end, and returns it. Behind a last marker, that takes until the
-// next checkpoint.
+// WaitSourceEnd waits until the copy's last stable offset equals the source's, and returns that offset. If the source's log ends in a
+// transaction marker, the wait lasts until Lockstep stores its next checkpoint in the ledger.
 func (l *Lockstep) WaitSourceEnd(ctx context.Context, topic string, partition int32) int64 {
 	l.t.Helper()
 	end, err := oracle.ListOffset(ctx, l.setup.Source.Bootstrap(), topic, partition, oracle.ReadCommitted, oracle.Latest)
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	at := l.Copy()
-	await.Poll{Every: 100 * time.Millisecond, Limit: patience}.Until(ctx, l.t, "the source's end of "+topic, func() bool {
+	at := l.CopyAddr()
+	await.Poll{Every: 100 * time.Millisecond, Limit: waitLimit}.Until(ctx, l.t, "the source's end of "+topic, func() bool {
 		shown, err := oracle.ListOffset(ctx, at, topic, partition, oracle.ReadCommitted, oracle.Latest)
 		return err == nil && shown.Offset == end.Offset
 	})
 	return end.Offset
 }
 
-// WaitPosition waits until a partition has taken in the source's log up to an offset, which may lie behind markers
-// and aborted records.
+// WaitPosition waits until the mirror has processed a partition of the source up to the offset want. The offsets just below want may belong
+// to transaction markers and aborted records, which are not copied.
 func (l *Lockstep) WaitPosition(ctx context.Context, topic string, partition int32, want int64) {
 	l.t.Helper()
 	l.wait(ctx, func(ctx context.Context) error {
@@ -89,13 +90,13 @@ func (l *Lockstep) WaitPosition(ctx context.Context, topic string, partition int
 	})
 }
 
-// WaitMirroring waits until something of every partition is shown.
+// WaitMirroring waits until every partition of the copy has an end offset above 0.
 func (l *Lockstep) WaitMirroring(ctx context.Context, topic string, partitions int32) {
 	l.t.Helper()
 	var p int32
 	l.wait(ctx, func(ctx context.Context) error {
 		for ; p < partitions; p++ {
-			if got, err := oracle.ListOffset(ctx, l.Copy(), topic, p, oracle.ReadUncommitted, oracle.Latest); err != nil || got.Offset <= 0 {
+			if got, err := oracle.ListOffset(ctx, l.CopyAddr(), topic, p, oracle.ReadUncommitted, oracle.Latest); err != nil || got.Offset <= 0 {
 				return errors.Join(fmt.Errorf("nothing of %s-%d is shown", topic, p), err)
 			}
 		}
@@ -107,10 +108,11 @@ func (l *Lockstep) waitEnd(ctx context.Context, topic string, partition int32, w
 	return await.Poll{Every: 100 * time.Millisecond}.For(ctx, l.whileAlive(func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
-		switch got, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, oracle.ReadUncommitted, oracle.Latest); {
+		switch got, err := oracle.ListOffset(ctx, l.CopyAddr(), topic, partition, oracle.ReadUncommitted, oracle.Latest); {
 		case err != nil:
 			return fmt.Errorf("end of %s-%d: %w", topic, partition, err)
-		case want <= got.Offset && got.Offset <= most: // markers behind the last record count with the next checkpoint
+		case want <= got.Offset && got.Offset <= most:
+			// The copy's end offset includes markers after the last record only from the next checkpoint in the ledger on.
 			return nil
 		case got.Offset > most && !beyond:
 			return await.Hopeless(fmt.Errorf("end of %s-%d: the proxy says %d, the source %d", topic, partition, got.Offset, most))
@@ -120,13 +122,13 @@ func (l *Lockstep) waitEnd(ctx context.Context, topic string, partition int32, w
 	}))
 }
 
-// CompareRaw compares the raw wire through the proxy with the source, in both isolation levels, and the log start.
-// Quick: for use after every incident.
+// CompareRaw fetches a partition through the proxy with raw requests, at both isolation levels, and compares the records and the log start
+// offset with the source's. It returns the source's records. CompareRaw is quick enough to be called after every fault.
 func (l *Lockstep) CompareRaw(ctx context.Context, topic string, partition int32) []oracle.Rec {
 	l.t.Helper()
 	want := l.SourceRecs(ctx, topic, partition)
-	for _, iso := range levels {
-		got, err := oracle.Dump(ctx, l.Copy(), topic, partition, iso)
+	for _, iso := range isolationLevels {
+		got, err := oracle.Dump(ctx, l.CopyAddr(), topic, partition, iso)
 		if err != nil {
 			l.t.Fatalf("%s-%d %v: %v\n%s", topic, partition, iso, err, l.LogTail(40))
 		}
@@ -138,11 +140,11 @@ func (l *Lockstep) CompareRaw(ctx context.Context, topic string, partition int32
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	got, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, oracle.ReadCommitted, oracle.Earliest)
+	got, err := oracle.ListOffset(ctx, l.CopyAddr(), topic, partition, oracle.ReadCommitted, oracle.Earliest)
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	// A log that begins with a hole (compacted) may show its start behind it.
+	// If compaction has left a hole at the beginning of the log, the proxy may report a log start offset up to the first record's offset.
 	most := src.Offset
 	if len(want) > 0 {
 		most = want[0].Offset
@@ -154,11 +156,12 @@ func (l *Lockstep) CompareRaw(ctx context.Context, topic string, partition int32
 	return want
 }
 
-// CompareAll compares the oracle and every client through the proxy with the source, in both isolation levels.
+// CompareAll reads partition 0 of a topic through the proxy, with raw requests and with every client library, at both isolation levels. It
+// compares each result with the source's records, and returns the source's records.
 func (l *Lockstep) CompareAll(ctx context.Context, topic string) []oracle.Rec {
 	l.t.Helper()
 	want := l.CompareRaw(ctx, topic, 0)
-	for _, iso := range levels {
+	for _, iso := range isolationLevels {
 		for _, r := range clients.Readers() {
 			l.CompareClient(ctx, r, clients.Read{Topic: topic, Isolation: iso}, want)
 		}
@@ -166,10 +169,11 @@ func (l *Lockstep) CompareAll(ctx context.Context, topic string) []oracle.Rec {
 	return want
 }
 
-// CompareClient reads through the proxy with one client and compares. Its reading has to end by itself.
+// CompareClient reads a topic through the proxy with one client library, and compares the records with want. The test also fails if the
+// client times out before it reaches the end.
 func (l *Lockstep) CompareClient(ctx context.Context, r clients.Reader, read clients.Read, want []oracle.Rec) clients.Result {
 	l.t.Helper()
-	read.Bootstrap, read.Expect = l.Copy(), len(want)
+	read.Bootstrap, read.Expect = l.CopyAddr(), len(want)
 	began := time.Now()
 	defer func() {
 		l.t.Logf("%s read %s (%v) in %.1fs", r.Name, read.Topic, read.Isolation, time.Since(began).Seconds())

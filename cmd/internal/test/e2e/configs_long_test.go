@@ -42,7 +42,7 @@ func TestConfigsThroughFailovers(t *testing.T) {
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			side := e2e.NewSide(t, &binary, e2e.WithoutFront, "configs", dst)
-			side.Mirrors(x.name, src.Bootstrap(), []string{x.name + ".*"})
+			side.AddMirror(x.name, src.Bootstrap(), []string{x.name + ".*"})
 			x.run(&ruleCase{Side: side, t: t, src: src.Bootstrap(), from: admin(t, src), to: admin(t, dst)}, withTimeout(t, 2*time.Minute))
 		})
 	}
@@ -94,7 +94,7 @@ func (c *ruleCase) purged(ctx context.Context) {
 	require.Equal(c.t, "2", c.config(ctx, topic, "min.insync.replicas"))
 
 	c.write(ctx, topic, 0, 20, 0, "old")
-	c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 	require.NoError(c.t, content.DeleteRecords(ctx, c.src, topic, 0, 20))
 	c.write(ctx, topic, 0, 3, 0, "new")
 	until(ctx, c.t, "only the new records at the destination's brokers", func() bool {
@@ -104,7 +104,7 @@ func (c *ruleCase) purged(ctx context.Context) {
 	c.Kill9()
 	c.Up()
 	c.write(ctx, topic, 0, 1, 0, "new")
-	require.Len(c.t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 4)
+	require.Len(c.t, c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0), 4)
 }
 
 // Somebody takes back Lockstep's configs, so a stop that must copy the topic can't rely on holding the cleaner.
@@ -117,7 +117,7 @@ func (c *ruleCase) undone(ctx context.Context) {
 	}
 	c.create(ctx, brokers, 1, nil)
 	c.Up()
-	all := c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	all := c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 	until(ctx, t, "a warning", func() bool {
 		c.remove(ctx, c.to, topic, "min.compaction.lag.ms")
 		for range 20 {
@@ -145,7 +145,7 @@ func (c *ruleCase) undone(ctx context.Context) {
 	c.Stop()
 	c.Up()
 	c.put(ctx, c.src, brokers, "k", "before")
-	c.Same(ctx, c.Bootstrap(), c.src, brokers, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, brokers, 0)
 	require.NoError(t, content.SetConfig(ctx, c.Cluster.Bootstrap(), brokers, "message.timestamp.type", "LogAppendTime"))
 	until(ctx, t, "a write that is found out", func() bool {
 		c.put(ctx, c.src, brokers, "k", "after")
@@ -153,7 +153,7 @@ func (c *ruleCase) undone(ctx context.Context) {
 	})
 	c.put(ctx, c.src, brokers, "k", "last")
 	c.WaitState(ctx, brokers, 1, "MIRRORING")
-	c.Same(ctx, c.Bootstrap(), c.src, brokers, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, brokers, 0)
 }
 
 // The second way to hold the cleaner works on Kafka, even for old records.
@@ -223,12 +223,12 @@ func (c *ruleCase) switched(ctx context.Context, src *testkafka.Cluster) {
 	want[times]["cleanup.policy"], want[compacted]["cleanup.policy"] = "compact", "compact,delete"
 	delete(want[compacted], "delete.retention.ms")
 	back := e2e.NewSide(t, &binary, e2e.TwoInstallations, "back", src)
-	back.Mirrors("back", c.Bootstrap(), []string{"switched.*"})
+	back.AddMirror("back", c.Bootstrap(), []string{"switched.*"})
 	back.Up()
 	back.WaitState(ctx, times, 2, "MIRRORING")
 	back.WaitState(ctx, compacted, 1, "MIRRORING")
 	require.Equal(t, "CreateTime", c.own(ctx, c.from, times)["message.timestamp.type"])
-	require.Len(t, back.Same(ctx, back.Bootstrap(), c.Bootstrap(), times, 0), 2)
+	require.Len(t, back.RequireSame(ctx, back.Bootstrap(), c.Bootstrap(), times, 0), 2)
 	back.Verb(ctx, nil, "stop", "--all")
 	for topic := range want {
 		require.Equal(t, want[topic], c.own(ctx, c.from, topic), topic)
@@ -241,7 +241,7 @@ func (c *ruleCase) lost(ctx context.Context, src *testkafka.Cluster) {
 	c.create(ctx, topic, 1, want)
 	c.put(ctx, c.src, topic, "k", "v")
 	c.Up()
-	c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 	c.Kill9()
 	for id := range src.Brokers() {
 		require.NoError(c.t, src.Kill(id+1))

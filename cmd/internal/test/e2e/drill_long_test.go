@@ -148,8 +148,8 @@ func TestDrill(t *testing.T) {
 	defer wg.Wait()
 	defer stopClients()
 	var read atomic.Int64
-	writer, intruder := groupClient(t, s.Front()), groupClient(t, s.Copy())
-	reader := groupClient(t, s.Copy(), kgo.ConsumeTopics(busy))
+	writer, intruder := groupClient(t, s.Front()), groupClient(t, s.CopyAddr())
+	reader := groupClient(t, s.CopyAddr(), kgo.ConsumeTopics(busy))
 	wg.Go(func() {
 		for i := 0; clients.Err() == nil; i++ {
 			assert.NoError(t, writer.ProduceSync(ctx, &kgo.Record{Topic: busy, Value: fmt.Append(nil, i)}).FirstErr())
@@ -261,7 +261,7 @@ func TestDrillInTrouble(t *testing.T) {
 	require.NoError(t, p.Kill())
 	rest()
 	require.NoError(t, s.src.Kill(1))
-	s.RestartShut()
+	s.RestartUnready()
 	s.FailOver(ctx, e2e.Standby)
 	stop := s.report("--all", "--cluster", e2e.Standby)
 	require.Len(t, stop.Partitions, 2, "a real stop leaves the stand-ins out")

@@ -25,10 +25,10 @@ func TestE6SupportSwitchedOn(t *testing.T) {
 	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", destination(t, 1))
 	putAll(ctx, t, a.Cluster, 0, "a", 2)
 	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{uleTopic}, "bump_step: 1")
+	b.AddMirror("a", a.Bootstrap(), []string{uleTopic}, "bump_step: 1")
 	b.Up()
 	b.WaitState(ctx, uleTopic, 1, "MIRRORING")
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), uleTopic, 0)
+	b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), uleTopic, 0)
 
 	// Failover to B, which writes 2…5(1).
 	p := stop(ctx, t, b.Lockstep, uleTopic)
@@ -54,10 +54,10 @@ func TestE6SupportSwitchedOn(t *testing.T) {
 	unclean(ctx, t, a.Cluster, 2, 1)
 
 	// With support off A mirrors B; the loss is no cut.
-	a.Mirrors("b", b.Bootstrap(), []string{uleTopic}, "bump_step: 1")
+	a.AddMirror("b", b.Bootstrap(), []string{uleTopic}, "bump_step: 1")
 	a.Launch()
 	a.WaitState(ctx, uleTopic, 1, "MIRRORING")
-	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), uleTopic, 0)
+	a.RequireSame(ctx, a.Bootstrap(), b.Bootstrap(), uleTopic, 0)
 	require.Equal(t, branchB, log(ctx, t, a.Bootstrap(), uleTopic))
 	require.NotContains(t, a.Log(), "ULE_RECOVERY")
 

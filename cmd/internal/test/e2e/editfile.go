@@ -2,7 +2,7 @@ package e2e
 
 import "os"
 
-// EditFile changes the configuration file as an operator would. The next file that the harness writes replaces it.
+// EditFile changes the text of the configuration file, as an operator would. The change is lost when the harness next writes the file.
 func (l *Lockstep) EditFile(edit func(text string) string) {
 	l.t.Helper()
 	text, err := os.ReadFile(l.conf)

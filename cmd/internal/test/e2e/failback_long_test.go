@@ -183,7 +183,7 @@ func TestFailbackUnderTraffic(t *testing.T) {
 	require.NoError(t, err)
 	cl.Close()
 	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{lifeTopic}, "replication_factor: 2")
+	b.AddMirror("a", a.Bootstrap(), []string{lifeTopic}, "replication_factor: 2")
 	b.Up()
 	g := &group{t: t, seen: map[string]string{}, next: map[int32]int64{}}
 	active, standby := a, b
@@ -216,7 +216,7 @@ func TestFailbackUnderTraffic(t *testing.T) {
 
 		// Failback: the old side mirrors the new one, and loses exactly what was not shared.
 		if round == 1 {
-			active.Mirrors("b", standby.Bootstrap(), []string{lifeTopic}, "replication_factor: 2")
+			active.AddMirror("b", standby.Bootstrap(), []string{lifeTopic}, "replication_factor: 2")
 			active.Stop()
 			active.Launch()
 		} else {
@@ -226,7 +226,7 @@ func TestFailbackUnderTraffic(t *testing.T) {
 		require.NotContains(t, active.Log(), "to=ULE_RECOVERY")
 		quiet := w.stop(t)
 		for p := range int32(lifePartitions) {
-			recs := active.Same(ctx, active.Bootstrap(), standby.Bootstrap(), lifeTopic, p)
+			recs := active.RequireSame(ctx, active.Bootstrap(), standby.Bootstrap(), lifeTopic, p)
 			for _, r := range recs {
 				at := fmt.Sprintf("%d/%d", p, r.Offset)
 				if v, ok := quiet[at]; ok {
@@ -290,13 +290,13 @@ func TestFailbackOfTwoInstallations(t *testing.T) {
 	a, b := sides(t)
 	replicated(ctx, t, a.Cluster, exampleTopic)
 	a.Up()
-	b.Mirrors("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
+	b.AddMirror("a", a.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
 	put(ctx, t, a.Bootstrap(), exampleTopic, 0, "a0")
 	elect(ctx, t, a.Cluster, exampleTopic)
 	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
 	b.Up()
 	b.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
+	b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
 	require.Equal(t, "0(0) a0, 1(1) a1", log(ctx, t, b.Bootstrap(), exampleTopic))
 
 	// E2: failover to B, which writes 2(2) 3(3); A has 2(1), which was never mirrored.
@@ -310,11 +310,11 @@ func TestFailbackOfTwoInstallations(t *testing.T) {
 	put(ctx, t, b.Bootstrap(), exampleTopic, 3, "b3")
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, b.Bootstrap(), exampleTopic))
 	put(ctx, t, a.Cluster.Bootstrap(), exampleTopic, 2, "lost2")
-	a.Mirrors("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
+	a.AddMirror("b", b.Bootstrap(), []string{exampleTopic}, "bump_step: 1", "replication_factor: 2")
 	a.Stop()
 	a.Launch()
 	a.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
+	a.RequireSame(ctx, a.Bootstrap(), b.Bootstrap(), exampleTopic, 0)
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, a.Bootstrap(), exampleTopic))
 	require.NotContains(t, a.Log(), "ULE_RECOVERY")
 	require.Equal(t, []string{"2(1) lost2"}, exported(ctx, t, a.Lockstep))
@@ -326,7 +326,7 @@ func TestFailbackOfTwoInstallations(t *testing.T) {
 	put(ctx, t, b.Bootstrap(), exampleTopic, 4, "lost4")
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, a.Bootstrap(), exampleTopic))
 	start(ctx, t, b.Lockstep, exampleTopic)
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
+	b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), exampleTopic, 0)
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, b.Bootstrap(), exampleTopic))
 	require.NotContains(t, b.Log(), "ULE_RECOVERY")
 	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, b.Lockstep))

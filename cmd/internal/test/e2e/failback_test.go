@@ -80,7 +80,7 @@ func TestFailback(t *testing.T) {
 	put(ctx, t, a.Bootstrap(), exampleTopic, 1, "a1")
 	l.Launch()
 	follows(ctx, l, b)
-	require.Equal(t, "0(0) a0, 1(1) a1", log(ctx, t, l.Look(b), exampleTopic))
+	require.Equal(t, "0(0) a0, 1(1) a1", log(ctx, t, l.ReadAddr(b), exampleTopic))
 
 	// E2: failover to B, which writes 2(2) 3(3); A has 2(1), which was never mirrored.
 	p := failOver(ctx, t, l, e2e.Standby, exampleTopic)
@@ -95,7 +95,7 @@ func TestFailback(t *testing.T) {
 	put(ctx, t, a.Bootstrap(), exampleTopic, 2, "lost2")
 	l.FailBack(ctx)
 	follows(ctx, l, a)
-	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, l.Look(a), exampleTopic))
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3", log(ctx, t, l.ReadAddr(a), exampleTopic))
 	require.Equal(t, []string{"2(1) lost2"}, exported(ctx, t, l))
 
 	// E3: failover to A, which writes 4(4); B has 4(3), which A never saw.
@@ -106,7 +106,7 @@ func TestFailback(t *testing.T) {
 	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.Front(), exampleTopic))
 	l.FailBack(ctx)
 	follows(ctx, l, b)
-	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.Look(b), exampleTopic))
+	require.Equal(t, "0(0) a0, 1(1) a1, 2(2) b2, 3(3) b3, 4(4) a4", log(ctx, t, l.ReadAddr(b), exampleTopic))
 	require.Equal(t, []string{"4(3) lost4"}, exported(ctx, t, l))
 	require.NotContains(t, l.Log(), "ULE_RECOVERY")
 }
@@ -135,7 +135,7 @@ func twoClusters(ctx context.Context, t *testing.T, mirror ...string) (a, b *tes
 // follows waits until the cluster without clients mirrors the example topic, and has what the front shows.
 func follows(ctx context.Context, l *e2e.Lockstep, c *testkafka.Cluster) {
 	l.WaitState(ctx, exampleTopic, 1, "MIRRORING")
-	l.Same(ctx, l.Look(c), l.Front(), exampleTopic, 0)
+	l.RequireSame(ctx, l.ReadAddr(c), l.Front(), exampleTopic, 0)
 }
 
 // failOver moves the clients as if the other cluster were lost, and returns what has become of a topic's only partition.

@@ -148,7 +148,7 @@ func (c *lifeCase) beginsAtTheEnd() {
 	require.EqualValues(c.t, 6, c.write(front, "plain", 0, "6"))
 	c.b.WaitState(c.ctx, c.topic("new"), 1, "MIRRORING")
 	c.b.WaitState(c.ctx, c.topic("plain"), 1, "MIRRORING")
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), front, c.topic("new"), 0), 2)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), front, c.topic("new"), 0), 2)
 }
 
 // Each backlog needs longer than the test may take, unless the limit is lifted.
@@ -169,7 +169,7 @@ func (c *lifeCase) holdsToALimit() {
 		c.b.WaitState(c.ctx, c.topic(name), 1, "MIRRORING")
 		c.statusSays("the mirror is at its limit")
 		c.write(c.src, "live", 0, "more")
-		c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic("live"), 0)
+		c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("live"), 0)
 		end, err := oracle.LiveEnd(c.ctx, c.b.Bootstrap(), c.topic(name), 0)
 		require.NoError(c.t, err)
 		require.Less(c.t, end, int64(batches))
@@ -181,16 +181,16 @@ func (c *lifeCase) holdsToALimit() {
 	behind("first")
 
 	c.b.Verb(c.ctx, nil, "failover", "--topic", c.topic("first"))
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic("first"), 0), batches)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("first"), 0), batches)
 	behind("second")
 
 	c.b.Verb(c.ctx, nil, "set", "--mirror", c.mirror, "--max-bytes-per-second", "0")
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic("second"), 0), batches)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("second"), 0), batches)
 
 	c.b.Verb(c.ctx, nil, "set", "--mirror", c.mirror, "--max-bytes-per-second", "config")
 	c.b.ReplaceConfig("64KiB", "64MiB")
 	c.b.Reload()
 	backlog("third")
 	c.b.WaitState(c.ctx, c.topic("third"), 1, "MIRRORING")
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic("third"), 0), batches)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("third"), 0), batches)
 }

@@ -17,10 +17,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
-// Fleet are several Locksteps in front of one destination.
+// Fleet is a list of Lockstep instances that share the work of mirroring into one destination. Tests use it to check how several instances
+// work together.
 type Fleet []*Lockstep
 
-// PrepareFleet writes n configurations that differ in instance id and ports only, and starts nothing.
+// PrepareFleet writes the configuration files of n instances, which differ only in instance id and ports. It starts no instance.
 func PrepareFleet(t testing.TB, p Program, s Setup, n int) Fleet {
 	t.Helper()
 	f := make(Fleet, n)
@@ -31,7 +32,7 @@ func PrepareFleet(t testing.TB, p Program, s Setup, n int) Fleet {
 	return f
 }
 
-// StartFleet is PrepareFleet, and starts all.
+// StartFleet calls PrepareFleet, and then starts all instances.
 func StartFleet(t testing.TB, b *Binary, s Setup, n int) Fleet {
 	t.Helper()
 	f := PrepareFleet(t, b, s, n)
@@ -44,7 +45,8 @@ func StartFleet(t testing.TB, b *Binary, s Setup, n int) Fleet {
 	return f
 }
 
-// Bootstrap names all of them, as clients should.
+// Bootstrap returns the bootstrap addresses of all instances, separated by commas. Clients should be configured with all of these
+// addresses.
 func (f Fleet) Bootstrap() string {
 	addrs := make([]string, len(f))
 	for i, l := range f {
@@ -53,8 +55,8 @@ func (f Fleet) Bootstrap() string {
 	return strings.Join(addrs, ",")
 }
 
-// Owned counts the partitions of a topic that this instance mirrors, by what it says itself.
-func (l *Lockstep) Owned(ctx context.Context, topic string) int {
+// OwnedPartitions returns how many partitions of a topic this instance mirrors, according to the instance's own admin API.
+func (l *Lockstep) OwnedPartitions(ctx context.Context, topic string) int {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -80,14 +82,14 @@ func (l *Lockstep) Owned(ctx context.Context, topic string) int {
 	return n
 }
 
-// WaitSpread waits until each of these instances mirrors some of a topic's partitions, and all together all of them,
-// and returns how long that took.
+// WaitSpread waits until every partition of a topic is mirrored, and every instance mirrors at least one partition. It returns how long the
+// wait took.
 func (f Fleet) WaitSpread(ctx context.Context, topic string, partitions int) time.Duration {
 	began := time.Now()
-	err := await.Poll{Every: 50 * time.Millisecond, Limit: patience}.For(ctx, func(ctx context.Context) error {
+	err := await.Poll{Every: 50 * time.Millisecond, Limit: waitLimit}.For(ctx, func(ctx context.Context) error {
 		owned, sum := make([]int, len(f)), 0
 		for i, l := range f {
-			owned[i] = l.Owned(ctx, topic)
+			owned[i] = l.OwnedPartitions(ctx, topic)
 			sum += owned[i]
 		}
 		if sum != partitions || slices.Contains(owned, 0) {
@@ -104,26 +106,28 @@ func (f Fleet) WaitSpread(ctx context.Context, topic string, partitions int) tim
 	return time.Since(began)
 }
 
-// Ends watches the ends of a topic's partitions on the source and in the copy.
-type Ends struct {
+// EndWatcher polls the end offsets of a topic's partitions on the source and in the copy. Tests use it to measure how long mirroring takes
+// to catch up, and how long it stalls.
+type EndWatcher struct {
 	l        *Lockstep
 	topic    string
 	src, dst *kadm.Client
 }
 
-// WatchEnds looks at [Lockstep.Copy].
-func (l *Lockstep) WatchEnds(topic string) *Ends {
+// WatchEnds returns a watcher that reads the copy's end offsets through Lockstep, at [Lockstep.CopyAddr].
+func (l *Lockstep) WatchEnds(topic string) *EndWatcher {
 	l.t.Helper()
-	return l.watchEnds(topic, l.Copy())
+	return l.watchEnds(topic, l.CopyAddr())
 }
 
-// WatchPhysicalEnds looks at the destination itself, where offsets are others, so that only Stalls makes sense.
-func (l *Lockstep) WatchPhysicalEnds(topic string) *Ends {
+// WatchPhysicalEnds returns a watcher that reads the copy's end offsets straight from the destination's brokers. The brokers' offsets
+// differ from the source's, so only MeasureStalls gives a meaningful result.
+func (l *Lockstep) WatchPhysicalEnds(topic string) *EndWatcher {
 	l.t.Helper()
 	return l.watchEnds(topic, l.setup.Destination.Bootstrap())
 }
 
-func (l *Lockstep) watchEnds(topic, dst string) *Ends {
+func (l *Lockstep) watchEnds(topic, dst string) *EndWatcher {
 	l.t.Helper()
 	open := func(bootstrap string) *kadm.Client {
 		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
@@ -134,14 +138,14 @@ func (l *Lockstep) watchEnds(topic, dst string) *Ends {
 		l.t.Cleanup(cl.Close)
 		return kadm.NewClient(cl)
 	}
-	return &Ends{l: l, topic: topic, src: open(l.setup.Source.Bootstrap()), dst: open(dst)}
+	return &EndWatcher{l: l, topic: topic, src: open(l.setup.Source.Bootstrap()), dst: open(dst)}
 }
 
-// Moved waits until what the source has now of every partition is shown, and returns how long after began that was
-// for the last one.
-func (e *Ends) Moved(ctx context.Context, began time.Time) time.Duration {
+// WaitCopied reads the source's last stable offsets, and waits until every partition of the copy has reached its offset. It returns the
+// time from began until the last partition has caught up.
+func (e *EndWatcher) WaitCopied(ctx context.Context, began time.Time) time.Duration {
 	e.l.t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitLimit)
 	defer cancel()
 	want, err := e.src.ListCommittedOffsets(ctx, e.topic)
 	if err == nil {
@@ -154,7 +158,8 @@ func (e *Ends) Moved(ctx context.Context, began time.Time) time.Duration {
 		var behind []string
 		got, err := e.dst.ListEndOffsets(ctx, e.topic)
 		want.Each(func(w kadm.ListedOffset) {
-			// The last offset may be a transaction marker's: it is shown with the next checkpoint.
+			// The source's last offset may belong to a transaction marker, which the copy counts only after the next checkpoint in the
+			// ledger.
 			if g, ok := got.Lookup(w.Topic, w.Partition); !ok || g.Err != nil || g.Offset < w.Offset-1 {
 				behind = append(behind, fmt.Sprintf("%d: %d of %d", w.Partition, g.Offset, w.Offset))
 			}
@@ -167,9 +172,9 @@ func (e *Ends) Moved(ctx context.Context, began time.Time) time.Duration {
 	return time.Since(began)
 }
 
-// Stalls watches what is shown of a topic under traffic to every partition. The returned function ends that and says
-// for how long, at most, a partition did not move.
-func (e *Ends) Stalls(ctx context.Context) (longest func() time.Duration) {
+// MeasureStalls starts to poll the copy's end offsets. The test must keep writing to every partition meanwhile. The returned function ends
+// the polling, and returns the longest time for which a partition's end offset didn't rise.
+func (e *EndWatcher) MeasureStalls(ctx context.Context) (longest func() time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	var worst time.Duration

@@ -113,7 +113,7 @@ func TestTopicsFollowTheSource(t *testing.T) {
 
 	// The log start, into the middle of the batch 30…34.
 	start := func() int64 {
-		o, err := oracle.ListOffset(ctx, l.Copy(), "follow-trim", 0, oracle.ReadCommitted, oracle.Earliest)
+		o, err := oracle.ListOffset(ctx, l.CopyAddr(), "follow-trim", 0, oracle.ReadCommitted, oracle.Earliest)
 		require.NoError(t, err)
 		return o.Offset
 	}

@@ -6,31 +6,34 @@ import (
 	"strings"
 )
 
-// These are the names of [Setup.Source] and [Setup.Destination] in a file with clusters, as in docs/standby.md.
+// These are the names of [Setup.Source] and [Setup.Destination] in a configuration file that has the key clusters, as in docs/standby.md.
 const (
 	Primary = "primary"
 	Standby = "standby"
 )
 
-// AheadWave is the mirror's key for [Setup.Ahead].
+// AheadWave is the line of a mirror's configuration that declares the wave for [Setup.Ahead].
 const AheadWave = `waves: [{name: ahead, clients: {ids: [".*"]}}]`
 
-// Older says why a test needs one of the forms of docs/how-to/two-parts.md. Without a reason it gets a file with clusters.
-type Older string
+// OlderFormReason is a sentence that explains why a test needs an older form of the configuration file, with a separate source and
+// destination (docs/how-to/two-parts.md). A test that gives no reason gets the usual form, which lists both clusters under the key
+// clusters.
+type OlderFormReason string
 
-// These are the reasons.
+// These are the reasons for which a test may use an older form of the configuration file.
 const (
-	WithoutFront     Older = "it fails topics over without a front, which moves no client"
-	ShowsTheCopy     Older = "its clients use a listener that shows the destination while that is mirrored into"
-	BareSource       Older = "Lockstep only reads the source, which has no ledger"
-	OldSource        Older = "the source is older than Kafka 2.8"
-	EarlierRelease   Older = "it runs a release that knows no clusters, or opens what such a one has left"
-	TwoInstallations Older = "a Lockstep stands in front of each cluster, and they name each other"
+	WithoutFront     OlderFormReason = "it fails topics over without a front, which moves no client"
+	ShowsTheCopy     OlderFormReason = "its clients use a listener that shows the destination while that is mirrored into"
+	BareSource       OlderFormReason = "Lockstep only reads the source, which has no ledger"
+	OldSource        OlderFormReason = "the source is older than Kafka 2.8"
+	EarlierRelease   OlderFormReason = "it runs a release that knows no clusters, or opens what such a one has left"
+	TwoInstallations OlderFormReason = "a Lockstep stands in front of each cluster, and they name each other"
 )
 
-func (l *Lockstep) paired() bool { return l.setup.Older == "" }
+func (l *Lockstep) hasClustersKey() bool { return l.setup.Older == "" }
 
-// config: bootstrap on the block's first port, admin on the second, broker id n on the (3+n)-th.
+// config returns the text of the configuration file. Of the instance's block of ports, the first is the bootstrap port and the second is
+// the admin port. The broker with id n gets the (3+n)-th port.
 func (l *Lockstep) config() string {
 	var b strings.Builder
 	p := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
@@ -45,8 +48,8 @@ func (l *Lockstep) config() string {
 	}
 	p("%s", l.listeners())
 	destination := cmp.Or(s.DestinationBootstrap, s.Destination.Bootstrap())
-	if l.paired() {
-		p("clusters:\n  - name: %s\n    bootstrap: [%s]\n  - name: %s\n    bootstrap: [%s]", Primary, l.source(), Standby, destination)
+	if l.hasClustersKey() {
+		p("clusters:\n  - name: %s\n    bootstrap: [%s]\n  - name: %s\n    bootstrap: [%s]", Primary, l.sourceBootstrap(), Standby, destination)
 	} else {
 		p("destination:\n  bootstrap: [%s]", destination)
 	}
@@ -54,7 +57,7 @@ func (l *Lockstep) config() string {
 		l.mirrorConfig(p)
 	}
 	p("admin:\n  address: %s", l.ports.Addr(1))
-	// Static membership: a restart after kill -9 takes its partitions back at once.
+	// The instance id makes the instance a static group member, so after kill -9 and a restart it gets its partitions back at once.
 	p("instance:\n  id: %s\n  session_timeout: %s", s.Instance, s.SessionTimeout)
 	if s.Site != "" {
 		p("  site: %s", s.Site)
@@ -66,14 +69,14 @@ func (l *Lockstep) config() string {
 	return b.String()
 }
 
-func (l *Lockstep) source() string {
+func (l *Lockstep) sourceBootstrap() string {
 	return cmp.Or(l.setup.SourceBootstrap, l.setup.Source.Bootstrap())
 }
 
 func (l *Lockstep) mirrorConfig(p func(string, ...any)) {
 	p("mirrors:\n  - name: dc1")
-	if !l.paired() {
-		p("    source:\n      bootstrap: [%s]", l.source())
+	if !l.hasClustersKey() {
+		p("    source:\n      bootstrap: [%s]", l.sourceBootstrap())
 	}
 	p("    topics:\n      include: [\"%s\"]", strings.Join(l.setup.Include, `", "`))
 	if l.setup.Acks != "" {

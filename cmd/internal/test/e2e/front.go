@@ -12,9 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// front is the second listener of an older form, which shows a mirror's source until the switch. The first port of its block is for
-// bootstrap, and broker id n has the (2+n)-th.
-type front struct {
+// frontListener holds the mirror name and the ports of a front that is configured as an instance's second listener, as older forms of the
+// configuration file require. The front passes clients to the mirror's source until the switch. Its first port is the bootstrap port, and
+// the broker with id n gets the (2+n)-th port.
+type frontListener struct {
 	mirror string
 	ports  *testkafka.Ports
 }
@@ -27,10 +28,10 @@ func (l *Lockstep) AddFront(mirror string) {
 		l.t.Fatal(err)
 	}
 	l.t.Cleanup(ports.Release)
-	l.front = &front{mirror: mirror, ports: ports}
+	l.front = &frontListener{mirror: mirror, ports: ports}
 }
 
-// listeners returns the configuration's block of that name, without a final newline.
+// listeners returns the "listeners" block of the configuration file, without a final newline.
 func (l *Lockstep) listeners() string {
 	text := fmt.Sprintf("listeners:\n  - address: %s\n    broker_ports: %d-%d", l.Bootstrap(), l.ports.First+2, l.ports.First+15)
 	if f := l.front; f != nil {
@@ -45,34 +46,35 @@ func (l *Lockstep) listeners() string {
 
 // Front is the front's bootstrap address.
 func (l *Lockstep) Front() string {
-	if l.paired() {
+	if l.hasClustersKey() {
 		return l.Bootstrap()
 	}
 	return l.front.ports.Addr(0)
 }
 
-// SourceAdmin returns the line by which another Lockstep's mirror names this one as its way back.
+// SourceAdmin returns the source_admin line with this instance's admin address. Another installation's mirror needs the line to switch
+// clients back to this instance's cluster.
 func (l *Lockstep) SourceAdmin() string {
 	return fmt.Sprintf("source_admin: {address: %q}", l.ports.Addr(1))
 }
 
-// TrySwitch runs `lockstep switch`, in an older form for the front's mirror. Unless the flags say otherwise, the pause may be
-// as long as a loaded machine needs.
+// TrySwitch runs `lockstep switch`, and returns the output and the exit code. With an older form of the configuration file, TrySwitch
+// switches the front's mirror. Unless flags has its own --max-pause, the allowed pause is long enough for a loaded machine.
 func (l *Lockstep) TrySwitch(ctx context.Context, flags ...string) (out string, code int) {
 	l.t.Helper()
 	args := []string{"switch", "--max-pause", "60s"}
-	if !l.paired() {
+	if !l.hasClustersKey() {
 		args = append(args, "--mirror", l.front.mirror)
 	}
 	return l.CLI(ctx, append(args, flags...)...)
 }
 
-// WaitSwitchable waits until `lockstep switch --check` says yes.
+// WaitSwitchable waits until `lockstep switch --check` succeeds.
 func (l *Lockstep) WaitSwitchable(ctx context.Context, flags ...string) {
 	l.t.Helper()
-	limit, cancel := context.WithTimeout(ctx, patience)
+	limit, cancel := context.WithTimeout(ctx, waitLimit)
 	defer cancel()
-	// Each check starts a process and asks both clusters, so the pauses grow.
+	// Each check starts a process and queries both clusters, so the pauses between checks grow.
 	for pauses := backoff.New(200*time.Millisecond, 3*time.Second); ; {
 		if _, code := l.TrySwitch(ctx, append([]string{"--check"}, flags...)...); code == 0 {
 			return
@@ -92,7 +94,8 @@ func (l *Lockstep) Switch(ctx context.Context, flags ...string) string {
 		if code == 0 {
 			return out
 		}
-		// The switch asks the gates again, and on a loaded machine a broker may answer too late. That changes nothing.
+		// The switch checks its gates again, and on a loaded machine a broker may respond too late. A refused switch has changed nothing,
+		// so it can be retried.
 		if try == 3 || !strings.Contains(out, "Refused: ") {
 			l.t.Fatalf("lockstep switch %s: exit code %d", strings.Join(flags, " "), code)
 		}
@@ -105,13 +108,14 @@ func (l *Lockstep) MoveAhead(ctx context.Context) {
 	l.Switch(ctx, "--mirror", "ahead", "--to", Standby)
 }
 
-// FailOver moves the clients to a cluster as if the other one were lost.
+// FailOver moves the clients to the cluster named to, as if the other cluster were lost.
 func (l *Lockstep) FailOver(ctx context.Context, to string) {
 	l.t.Helper()
 	l.Verb(ctx, nil, "switch", "--to", to, "--lost")
 }
 
-// FailBack lets the cluster that a failover has left follow the other one. Like an operator, it waits until status asks for that.
+// FailBack makes the former source copy from the other cluster after a failover. Like an operator, FailBack first waits until the verdict
+// calls for a failback.
 func (l *Lockstep) FailBack(ctx context.Context) {
 	l.t.Helper()
 	l.wait(ctx, func(ctx context.Context) error {

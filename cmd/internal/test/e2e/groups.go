@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// GroupStatus is a row of describe --groups.
+// GroupStatus is one row of `lockstep describe --groups`. It shows a consumer group's committed offset for one partition on both clusters,
+// and the state of copying that offset.
 type GroupStatus struct {
 	Mirror            string    `json:"mirror"`
 	Group             string    `json:"group"`
@@ -23,7 +24,8 @@ type GroupStatus struct {
 	AgeSeconds        float64   `json:"age_seconds"`
 }
 
-// Groups asks the admin API for group offsets of a topic, by group; of several partitions the last one counts.
+// Groups queries the admin API for the groups' offsets in a topic, and returns one row for each group. If a group has rows for several
+// partitions, Groups returns the last row.
 func (l *Lockstep) Groups(ctx context.Context, topic string) map[string]GroupStatus {
 	l.t.Helper()
 	code, body, err := l.Get(ctx, "/v1/groups?topic="+topic)
@@ -43,7 +45,8 @@ func (l *Lockstep) Groups(ctx context.Context, topic string) map[string]GroupSta
 	return out
 }
 
-// WaitGroup waits until a group's offset here is in a state, at an offset (-1: none).
+// WaitGroup waits until a group's row has the given state, and the group's offset on the destination equals at. An offset of -1 means that
+// the group has no offset.
 func (l *Lockstep) WaitGroup(ctx context.Context, topic, group, state string, at int64) (g GroupStatus) {
 	l.t.Helper()
 	l.wait(ctx, func(ctx context.Context) error {

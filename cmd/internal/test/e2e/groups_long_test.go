@@ -132,7 +132,7 @@ func TestGroupsFollow(t *testing.T) {
 	require.EqualValues(t, -1, at)
 
 	// GR-05: one that has members here is left alone.
-	member := groupClient(t, l.Copy(), kgo.ConsumerGroup("followed-active"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
+	member := groupClient(t, l.CopyAddr(), kgo.ConsumerGroup("followed-active"), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit())
 	require.Eventually(t, func() bool { // as it joins, until it is seen
 		pctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 		defer cancel()
@@ -203,7 +203,7 @@ func TestGroupsWhileCopying(t *testing.T) {
 	})
 	check := func() int64 {
 		here, _ := committedOffset(ctx, t, dst.Bootstrap(), "copying-g", topic)
-		end, err := kadm.NewClient(groupClient(t, l.Copy())).ListEndOffsets(ctx, topic)
+		end, err := kadm.NewClient(groupClient(t, l.CopyAddr())).ListEndOffsets(ctx, topic)
 		require.NoError(t, err)
 		o, ok := end.Lookup(topic, 0)
 		if !ok || o.Err != nil {
@@ -329,7 +329,7 @@ func TestGroupsAndBrokers(t *testing.T) {
 	go func() {
 		defer close(ended)
 		_, _ = clients.JavaRead(followed, clients.Read{
-			Bootstrap: l.Copy(), Topic: topic, From: "group", Group: "b848", Subscribe: true, Follow: true, Timeout: 2 * time.Minute,
+			Bootstrap: l.CopyAddr(), Topic: topic, From: "group", Group: "b848", Subscribe: true, Follow: true, Timeout: 2 * time.Minute,
 			Set: map[string]string{"group.protocol": "consumer"},
 		})
 	}()

@@ -51,7 +51,7 @@ func TestGroupsAtFailback(t *testing.T) {
 	l.FailBack(s.ctx)
 	s.arrives("above", 1, 21)
 	s.arrives("above-no-epoch", 1, 21)
-	require.Len(t, l.Same(s.ctx, l.Look(s.setup.Source), l.Front(), topic, 0), 29)
+	require.Len(t, l.RequireSame(s.ctx, l.ReadAddr(s.setup.Source), l.Front(), topic, 0), 29)
 	s.arrives("lingers", 1, 28) // Lockstep dismisses the members of the cluster that the clients have left
 	require.True(t, s.stands("inside", 1, 15))
 	require.True(t, s.stands("inside-no-epoch", 1, 15))

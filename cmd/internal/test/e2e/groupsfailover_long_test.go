@@ -212,7 +212,7 @@ func (s *groupSite) lingering() {
 		s.commit(g, topic, 1, 399)
 		s.arrives(g, 1, 399)
 		if i < 2 {
-			m := groupClient(t, l.Copy(), kgo.ConsumerGroup(g), kgo.ConsumeTopics(topic),
+			m := groupClient(t, l.CopyAddr(), kgo.ConsumerGroup(g), kgo.ConsumeTopics(topic),
 				kgo.DisableAutoCommit(), kgo.InstanceID("m"), kgo.SessionTimeout(10*time.Minute))
 			require.Len(t, m.PollRecords(s.ctx, 1).Records(), 1)
 			members = append(members, m)

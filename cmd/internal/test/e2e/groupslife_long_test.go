@@ -88,7 +88,7 @@ func (s *groupSite) whileMirrored() {
 	until(s.ctx, t, "the deletion", func() bool { return !s.lists(s.here, "life-gone") })
 
 	ahead := func() verdict.Result {
-		commitOffset(s.ctx, t, l.Copy(), "life-ahead", topic, 1000, -1)
+		commitOffset(s.ctx, t, l.CopyAddr(), "life-ahead", topic, 1000, -1)
 		return s.judges(l, `^Not ready to fail over: .*group "life-ahead" would skip 9[78]0 records`)
 	}
 	v := ahead()
@@ -107,7 +107,7 @@ func (s *groupSite) whileMirrored() {
 	require.NoError(t, content.DeleteRecords(s.ctx, s.setup.Source.Bootstrap(), topic, 0, 15))
 	out, _ := l.CLI(s.ctx, "stop", "--topic", topic)
 	require.False(t, s.lists(s.here, odd))
-	starts, err := kadm.NewClient(groupClient(t, l.Copy())).ListStartOffsets(s.ctx, topic)
+	starts, err := kadm.NewClient(groupClient(t, l.CopyAddr())).ListStartOffsets(s.ctx, topic)
 	require.NoError(t, err)
 	require.EqualValues(t, 15, starts[topic][0].Offset)
 	require.Contains(t, out, "1 group would skip 970 records")
@@ -124,7 +124,7 @@ func (s *groupSite) overASwitch() {
 	l := e2e.Start(t, &binary, s.mirror(topic, "1h"))
 	s.syncedAt(l, topic, 50, "fence-before", "fence-after", "fence-reset")
 
-	commitOffset(s.ctx, t, l.Copy(), "fence-reset", topic, 90, -1)
+	commitOffset(s.ctx, t, l.CopyAddr(), "fence-reset", topic, 90, -1)
 	s.judges(l, "would skip 40 records")
 	out, code := l.TrySwitch(s.ctx, "--to", e2e.Standby, "--check")
 	require.NotZero(t, code)

@@ -1,4 +1,4 @@
-// Package e2e tests the built binary from outside: real brokers on both sides, the YAML configuration, real clients.
+// Package e2e tests the built binary from outside, with real brokers in both clusters, a YAML configuration file and real clients.
 package e2e
 
 import (
@@ -24,15 +24,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// patience bounds waits for what must happen, however much else the machine has to do.
-const patience = 4 * time.Minute
+// waitLimit is the timeout for an event that must happen. It is long enough for a heavily loaded machine.
+const waitLimit = 4 * time.Minute
 
-// Binary builds cmd/lockstep once per test binary.
+// Binary is the lockstep executable that end-to-end tests run. It is built from cmd/lockstep on first use, once for each test binary.
 type Binary struct {
-	// WithoutRace builds it as users get it, even for a test that runs with the race detector.
+	// WithoutRace builds the executable without the race detector, as users get it, even if the test runs with the race detector.
 	WithoutRace bool
-	// Unstamped leaves the commit out of its version, as Go does in a test's own binary. Both then pass for one release.
-	Unstamped bool
+	// WithoutCommit leaves the commit out of the executable's version, as Go does for a test binary. The executable and the test binary
+	// then count as the same release.
+	WithoutCommit bool
 
 	once   sync.Once
 	dir    string
@@ -40,11 +41,11 @@ type Binary struct {
 	err    error
 }
 
-// Path is the binary's path.
+// Path returns the path of the executable, and builds the executable if necessary.
 func (b *Binary) Path(t testing.TB) string {
 	t.Helper()
 	b.once.Do(func() {
-		b.dir, b.remove, b.err = testkafka.Scratch("lockstep-e2e") // it outlives the test
+		b.dir, b.remove, b.err = testkafka.Scratch("lockstep-e2e") // the folder outlives the test
 		if b.err != nil {
 			return
 		}
@@ -52,7 +53,7 @@ func (b *Binary) Path(t testing.TB) string {
 		if raceDetector && !b.WithoutRace {
 			args = append(args, "-race")
 		}
-		if b.Unstamped {
+		if b.WithoutCommit {
 			args = append(args, "-buildvcs=false")
 		}
 		args = append(args, "github.com/lockstep-kafka/lockstep/cmd/lockstep")
@@ -64,65 +65,69 @@ func (b *Binary) Path(t testing.TB) string {
 	return filepath.Join(b.dir, "lockstep")
 }
 
-// Remove deletes the binary; for TestMain.
+// Remove deletes the executable. It is meant to be called from TestMain.
 func (b *Binary) Remove() {
 	if b.remove != nil {
 		b.remove()
 	}
 }
 
-// Setup is what one Lockstep runs with. Its file has the key clusters, as those of `lockstep init` have.
+// Setup describes the clusters and settings of one Lockstep instance in an end-to-end test. The harness writes the instance's configuration
+// file from it. By default the file has the key clusters, like the files that `lockstep init` writes.
 type Setup struct {
 	Source, Destination *testkafka.Cluster
-	// Older, if given, makes it a file with destination and a mirror's source.
-	Older Older
-	// Ahead puts all clients into a wave without topics, which Start and StartFleet move to the standby. They read the copies
-	// there, while the test writes at the primary's brokers. A Config must have [AheadWave] in its mirror.
+	// Older, if set, selects an older form of the file, which has the key destination and a source in the mirror.
+	Older OlderFormReason
+	// Ahead puts all clients into a wave without topics, which Start and StartFleet move to the standby. The clients then read the copies
+	// on the standby, while the test writes straight to the primary's brokers. If Config is set, its mirror must contain [AheadWave].
 	Ahead bool
-	// SourceBootstrap and DestinationBootstrap, if given, are where Lockstep reaches them: through a relay.
+	// SourceBootstrap and DestinationBootstrap, if set, replace the clusters' addresses in the file, so that Lockstep connects through a
+	// relay.
 	SourceBootstrap, DestinationBootstrap string
-	// Include are the topic expressions of the one mirror, "dc1".
+	// Include lists the topic patterns of the only mirror, "dc1".
 	Include []string
-	// Acks is "all" (also when empty) or "leader".
+	// Acks is "all" or "leader". The empty string means "all".
 	Acks string
-	// ServeOnly goes with Older: no mirror is configured, the instance serves clients only.
+	// ServeOnly configures no mirror, so that the instance only serves clients. It requires Older.
 	ServeOnly bool
 	// Refresh is metadata_refresh, "1s" when empty.
 	Refresh string
-	// Mirror are further lines of the mirror's block, without indentation.
+	// Mirror lists further lines of the mirror's block, without indentation.
 	Mirror []string
-	// Config, if given, is the whole configuration but for admin, instance and log; it gets the address for bootstrap.
+	// Config, if set, returns the whole configuration except the blocks admin, instance and log. Its argument is the instance's bootstrap
+	// address.
 	Config func(bootstrap string) string
-	// Site is the cluster next to which the instance runs. With Config it is also its id.
+	// Site is the name of the cluster next to which the instance runs. If Config is set, Site is also the instance's id.
 	Site string
-	// Instance is the instance's id, "e2e" when empty; several Locksteps in front of one destination need several.
+	// Instance is the instance's id, "e2e" when empty. Instances that share a destination need different ids.
 	Instance string
-	// SessionTimeout of the group that shares the partitions, "6s" when empty.
+	// SessionTimeout is the session timeout of the group in which the instances divide the partitions, "6s" when empty.
 	SessionTimeout string
-	// Limits are further lines of the limits block, without indentation.
+	// Limits lists further lines of the limits block, without indentation.
 	Limits []string
-	// Front goes with Older. It adds a second listener, which is the front of "dc1".
+	// Front adds a second listener, which is the front of the mirror "dc1". It requires Older.
 	Front bool
 	// CloseAtSwitch makes the front treat every client like one with a SASL login.
 	CloseAtSwitch bool
 }
 
-// Lockstep is a running `lockstep serve`.
+// Lockstep is a test's handle on one instance of `lockstep serve`, with its configuration file, ports and log. Tests use it to start and
+// stop the instance, to run commands, and to compare the copy with the source.
 type Lockstep struct {
-	t       testing.TB
-	setup   Setup
-	program Program
-	ports   *testkafka.Ports
-	front   *front
-	looks   *looks
-	atFront bool
-	conf    string
-	log     string
-	proc    Process
+	t           testing.TB
+	setup       Setup
+	program     Program
+	ports       *testkafka.Ports
+	front       *frontListener
+	readProxies *readProxySet
+	atFront     bool
+	conf        string
+	log         string
+	proc        Process
 }
 
-// Start writes a configuration, starts Lockstep and waits until it is ready. It is stopped with the test; a crash, a
-// panic or a data race in it fails the test.
+// Start writes a configuration file, starts Lockstep and waits until it is ready. The instance is stopped when the test ends. A crash, a
+// panic or a data race in the instance fails the test.
 func Start(t testing.TB, b *Binary, s Setup) *Lockstep {
 	t.Helper()
 	l := Prepare(t, b, s)
@@ -133,7 +138,7 @@ func Start(t testing.TB, b *Binary, s Setup) *Lockstep {
 	return l
 }
 
-// Prepare is Start without the start.
+// Prepare reserves ports and writes the configuration file like Start, but doesn't start the instance.
 func Prepare(t testing.TB, p Program, s Setup) *Lockstep {
 	t.Helper()
 	if s.Instance == "" {
@@ -154,20 +159,20 @@ func newLockstep(t testing.TB, p Program, s Setup, log string) *Lockstep {
 	t.Helper()
 	dir := t.TempDir()
 	l := &Lockstep{
-		t: t, setup: s, program: p, ports: p.Prepare(t), looks: &looks{t: t, all: map[*testkafka.Cluster]*look{}},
+		t: t, setup: s, program: p, ports: p.Prepare(t), readProxies: &readProxySet{t: t, all: map[*testkafka.Cluster]*readProxy{}},
 		conf: filepath.Join(dir, "lockstep.yaml"), log: filepath.Join(dir, log),
 	}
 	t.Cleanup(l.finish)
 	return l
 }
 
-// Reconfigure writes another configuration file; it takes effect with the next Launch or Reload.
+// Reconfigure changes the setup and rewrites the configuration file. The change takes effect with the next Launch or Reload.
 func (l *Lockstep) Reconfigure(change func(*Setup)) {
 	l.t.Helper()
 	change(&l.setup)
 	text := l.config()
 	// The file must have the key clusters unless Setup.Older is set. Only an older form can have a second listener as its front.
-	if l.paired() != strings.Contains(text, "\nclusters:") || (l.paired() && l.front != nil) {
+	if l.hasClustersKey() != strings.Contains(text, "\nclusters:") || (l.hasClustersKey() && l.front != nil) {
 		l.t.Fatalf("Setup.Older is %q, which doesn't fit this file:\n%s", l.setup.Older, text)
 	}
 	if err := os.WriteFile(l.conf, []byte(text), 0o644); err != nil {
@@ -181,7 +186,7 @@ func (l *Lockstep) Reload() { l.signal(syscall.SIGHUP) }
 // Terminate sends SIGTERM and does not wait.
 func (l *Lockstep) Terminate() { l.signal(syscall.SIGTERM) }
 
-// Process is the running process of a binary.
+// Process returns the instance's operating system process, or nil if the instance doesn't run from a [Binary].
 func (l *Lockstep) Process() *testkafka.Process {
 	p, _ := l.proc.(*testkafka.Process)
 	return p
@@ -190,20 +195,21 @@ func (l *Lockstep) Process() *testkafka.Process {
 // ID is the instance's id.
 func (l *Lockstep) ID() string { return l.setup.Instance }
 
-// For is the same Lockstep with its failures told to a subtest.
+// For returns a handle on the same instance that reports failures to the subtest t.
 func (l *Lockstep) For(t testing.TB) *Lockstep {
 	c := *l
 	c.t = t
 	return &c
 }
 
-// Bootstrap is the first listener's address. With clusters that is the front, and otherwise it shows the destination.
+// Bootstrap returns the first listener's address. If the configuration file has the key clusters, that listener is the front. Otherwise the
+// listener passes clients to the destination.
 func (l *Lockstep) Bootstrap() string { return l.ports.Addr(0) }
 
 // Admin is the base URL of the admin address.
 func (l *Lockstep) Admin() string { return "http://" + l.ports.Addr(1) }
 
-// BrokerAddr is where the proxy shows a broker.
+// BrokerAddr returns the address at which the proxy serves the broker with the given id.
 func (l *Lockstep) BrokerAddr(id int) string { return l.ports.Addr(2 + id) }
 
 // Launch starts the process and waits for /readyz.
@@ -211,7 +217,7 @@ func (l *Lockstep) Launch() {
 	l.t.Helper()
 	l.serve()
 	l.WaitReady()
-	l.LookAnew()
+	l.RestartReadProxies()
 }
 
 func (l *Lockstep) serve() {
@@ -223,7 +229,7 @@ func (l *Lockstep) serve() {
 	l.proc = p
 }
 
-// WaitReady waits until /readyz answers 200.
+// WaitReady waits until /readyz responds with status 200.
 func (l *Lockstep) WaitReady() {
 	l.t.Helper()
 	l.wait(l.t.Context(), func(ctx context.Context) error {
@@ -235,7 +241,7 @@ func (l *Lockstep) WaitReady() {
 	})
 }
 
-// Get asks the admin address.
+// Get sends a GET request to the instance's admin address.
 func (l *Lockstep) Get(ctx context.Context, path string) (code int, body string, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, l.Admin()+path, nil)
 	if err != nil {
@@ -250,7 +256,7 @@ func (l *Lockstep) Get(ctx context.Context, path string) (code int, body string,
 	return resp.StatusCode, string(b), err
 }
 
-// Kill9 ends Lockstep at once.
+// Kill9 ends the instance at once, as kill -9 does.
 func (l *Lockstep) Kill9() {
 	l.t.Helper()
 	if !l.proc.Alive() {
@@ -261,13 +267,13 @@ func (l *Lockstep) Kill9() {
 	}
 }
 
-// Stop ends Lockstep by SIGTERM; it has to drain and to exit with 0.
+// Stop ends the instance with SIGTERM. The test fails unless the instance drains its clients and exits with code 0.
 func (l *Lockstep) Stop() {
 	l.t.Helper()
 	if !l.proc.Alive() {
 		l.t.Fatalf("lockstep had ended by itself: %v\n%s", l.proc.Err(), l.LogTail(40))
 	}
-	if err := l.proc.Stop(patience); err != nil {
+	if err := l.proc.Stop(waitLimit); err != nil {
 		l.t.Fatalf("%v\n%s", err, l.LogTail(40))
 	}
 	if err := l.proc.Err(); err != nil {
@@ -275,16 +281,16 @@ func (l *Lockstep) Stop() {
 	}
 }
 
-// Restart is Kill9 and Launch.
+// Restart kills the instance with Kill9, and starts it again with Launch.
 func (l *Lockstep) Restart() {
 	l.t.Helper()
 	l.Kill9()
 	l.Launch()
 }
 
-// RestartShut is Restart while the cluster with the clients is down. The front stays shut then, so this waits only until the
-// other cluster's ledger is read.
-func (l *Lockstep) RestartShut() {
+// RestartUnready is like Restart, for use while the cluster that the clients use is down. The front can't open in that case, so
+// RestartUnready waits only until the instance has read the other cluster's ledger.
+func (l *Lockstep) RestartUnready() {
 	l.t.Helper()
 	l.Kill9()
 	l.serve()
@@ -297,10 +303,10 @@ func (l *Lockstep) RestartShut() {
 	})
 }
 
-// Pause stops the process as it is; Continue lets it go on.
+// Pause suspends the process with SIGSTOP until Continue is called.
 func (l *Lockstep) Pause() { l.signal(syscall.SIGSTOP) }
 
-// Continue lets a paused Lockstep go on.
+// Continue resumes a paused process with SIGCONT.
 func (l *Lockstep) Continue() { l.signal(syscall.SIGCONT) }
 
 func (l *Lockstep) signal(s syscall.Signal) {
@@ -310,7 +316,7 @@ func (l *Lockstep) signal(s syscall.Signal) {
 	}
 }
 
-// Log is everything that all runs of this Lockstep wrote.
+// Log returns the instance's whole log, including the output of its earlier processes.
 func (l *Lockstep) Log() string {
 	b, err := os.ReadFile(l.log)
 	if err != nil {
@@ -319,18 +325,18 @@ func (l *Lockstep) Log() string {
 	return string(b)
 }
 
-// LogTail is the end of the log.
+// LogTail returns the last lines of the log.
 func (l *Lockstep) LogTail(lines int) string {
 	s := strings.Split(strings.TrimSpace(l.Log()), "\n")
 	return "--- lockstep's last log lines:\n" + strings.Join(s[max(0, len(s)-lines):], "\n")
 }
 
-// finish stops what still runs and looks for what must never be in the log.
+// finish stops the instance if it still runs, and fails the test if the log shows a data race, a panic or a fatal error.
 func (l *Lockstep) finish() {
-	l.looks.close()
+	l.readProxies.close()
 	if l.proc != nil && l.proc.Alive() {
 		_ = l.proc.Signal(syscall.SIGCONT)
-		if err := l.proc.Stop(patience); err != nil {
+		if err := l.proc.Stop(waitLimit); err != nil {
 			l.t.Errorf("lockstep: %v", err)
 		} else if err := l.proc.Err(); err != nil {
 			l.t.Errorf("lockstep ended with %v on SIGTERM", err)

@@ -28,8 +28,8 @@ func TestDivergedImport(t *testing.T) {
 	ca, cb := destination(t, 1), destination(t, 1)
 	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", ca)
 	b := e2e.NewSide(t, &binary, e2e.TwoInstallations, "b", cb)
-	a.Mirrors("from-b", b.Bootstrap(), []string{"cut-.*"})
-	b.Mirrors("from-a", ca.Bootstrap(), []string{"cut-.*"})
+	a.AddMirror("from-b", b.Bootstrap(), []string{"cut-.*"})
+	b.AddMirror("from-a", ca.Bootstrap(), []string{"cut-.*"})
 	s := stopSite{b.Lockstep, t, ctx, ca, cb}
 	s.create(topic, 1, 3, nil)
 	s.create(table, 1, 1, map[string]string{"cleanup.policy": "compact"})

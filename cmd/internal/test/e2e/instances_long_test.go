@@ -39,17 +39,17 @@ func TestTwoInstances(t *testing.T) {
 	a, b := f[0], f[1]
 	t.Logf("spread after %v", f.WaitSpread(ctx, topic, partitions))
 	endsA, endsB := a.WatchEnds(topic), b.WatchEnds(topic)
-	endsB.Moved(ctx, time.Now())
+	endsB.WaitCopied(ctx, time.Now())
 
 	killed := time.Now()
 	a.Kill9()
-	t.Logf("killed: taken over after %v", endsB.Moved(ctx, killed))
+	t.Logf("killed: taken over after %v", endsB.WaitCopied(ctx, killed))
 	a.Launch()
 	t.Logf("started: spread again after %v", f.WaitSpread(ctx, topic, partitions))
 
 	frozen := time.Now()
 	b.Pause()
-	t.Logf("frozen: taken over after %v", endsA.Moved(ctx, frozen))
+	t.Logf("frozen: taken over after %v", endsA.WaitCopied(ctx, frozen))
 	b.Continue()
 	t.Logf("revived: spread again after %v", f.WaitSpread(ctx, topic, partitions))
 
@@ -158,15 +158,15 @@ func TestInstances(t *testing.T) {
 	f[0].Launch()
 	f[:1].WaitSpread(ctx, topic, partitions)
 	ends := f[0].WatchEnds(topic)
-	ends.Moved(ctx, time.Now())
-	calm := ends.Stalls(ctx)
+	ends.WaitCopied(ctx, time.Now())
+	calm := ends.MeasureStalls(ctx)
 	backoff.Sleep(ctx, 3*time.Second)
 	t.Logf("MEASURED nothing happens: %v", calm())
 	phase := func(what string, limit time.Duration, happen func()) {
 		t.Helper()
-		stalled := ends.Stalls(ctx)
+		stalled := ends.MeasureStalls(ctx)
 		happen()
-		ends.Moved(ctx, time.Now())
+		ends.WaitCopied(ctx, time.Now())
 		within(t, what+": longest standstill of a partition", stalled(), limit)
 	}
 
@@ -238,9 +238,9 @@ func TestDestinationBrokerGone(t *testing.T) {
 	}, 2)
 	f.WaitSpread(ctx, topic, partitions)
 	ends := f[0].WatchEnds(topic)
-	ends.Moved(ctx, time.Now())
+	ends.WaitCopied(ctx, time.Now())
 	for id := 1; id <= 3; id++ {
-		stalled := f[0].WatchPhysicalEnds(topic).Stalls(ctx) // how long the proxies' clients wait is another matter
+		stalled := f[0].WatchPhysicalEnds(topic).MeasureStalls(ctx) // how long the proxies' clients wait is another matter
 		killed := time.Now()
 		require.NoError(t, dst.Kill(id))
 		var elected time.Duration
@@ -251,7 +251,7 @@ func TestDestinationBrokerGone(t *testing.T) {
 		}
 		elected = time.Since(killed)
 		backoff.Sleep(ctx, 30*time.Second)
-		ends.Moved(ctx, time.Now())
+		ends.WaitCopied(ctx, time.Now())
 		took := stalled()
 		t.Logf("MEASURED broker %d: leaders elected after %.1fs", id, elected.Seconds())
 		within(t, "LA-07: longest standstill beyond the election", max(took-elected, 0), 5*time.Second)
@@ -326,7 +326,7 @@ func TestLinkFlaps(t *testing.T) {
 	}
 	for p := range int32(20) {
 		until(ctx, t, "mirroring goes on", func() bool {
-			end, err := oracle.ListOffset(ctx, l.Copy(), topic, p*50, oracle.ReadCommitted, oracle.Latest)
+			end, err := oracle.ListOffset(ctx, l.CopyAddr(), topic, p*50, oracle.ReadCommitted, oracle.Latest)
 			return err == nil && end.Offset == 1
 		})
 	}

@@ -87,7 +87,7 @@ func TestOneFailingPartitionOfHundreds(t *testing.T) {
 			want = 2 + tries
 		}
 		require.Eventually(t, func() bool {
-			end, err := oracle.ListOffset(ctx, l.Copy(), topic, p, oracle.ReadUncommitted, oracle.Latest)
+			end, err := oracle.ListOffset(ctx, l.CopyAddr(), topic, p, oracle.ReadUncommitted, oracle.Latest)
 			return err == nil && end.Offset == int64(want)
 		}, time.Minute, 100*time.Millisecond)
 		require.Len(t, l.CompareRaw(ctx, topic, p), want)

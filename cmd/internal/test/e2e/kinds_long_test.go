@@ -112,7 +112,7 @@ func TestBothCleaners(t *testing.T) {
 			until(ctx, t, "both cleaners have passed", func() bool {
 				var err, err2 error
 				want, err = oracle.Dump(ctx, src.Bootstrap(), k.topic, 0, oracle.ReadCommitted)
-				got, err2 = oracle.Dump(ctx, l.Copy(), k.topic, 0, oracle.ReadCommitted)
+				got, err2 = oracle.Dump(ctx, l.CopyAddr(), k.topic, 0, oracle.ReadCommitted)
 				if err != nil || err2 != nil || len(want) == 0 || strings.HasPrefix(string(want[0].Key), "old") {
 					return false
 				}
@@ -176,7 +176,7 @@ func TestRetentionAndPosition(t *testing.T) {
 	}
 	l.Restart()
 	l.WaitCaughtUp(ctx, "expire", 1)
-	end, err := oracle.ListOffset(ctx, l.Copy(), "expire", 0, oracle.ReadCommitted, oracle.Latest)
+	end, err := oracle.ListOffset(ctx, l.CopyAddr(), "expire", 0, oracle.ReadCommitted, oracle.Latest)
 	require.NoError(t, err)
 	require.EqualValues(t, 20, end.Offset)
 	require.NoError(t, content.SetConfig(ctx, src.Bootstrap(), "expire", "retention.ms", "-1"))
@@ -220,7 +220,7 @@ func TestSO07LogStartFarUp(t *testing.T) {
 	l.WaitCaughtUp(ctx, "far", 1)
 	want := l.CompareAll(ctx, "far")
 	require.Equal(t, far, want[0].Offset)
-	first, err := oracle.ListOffset(ctx, l.Copy(), "far", 0, oracle.ReadCommitted, oracle.Earliest)
+	first, err := oracle.ListOffset(ctx, l.CopyAddr(), "far", 0, oracle.ReadCommitted, oracle.Earliest)
 	require.NoError(t, err)
 	require.Equal(t, far, first.Offset)
 	physical, err := oracle.Batches(ctx, dst.Bootstrap(), "far", 0)
@@ -299,7 +299,7 @@ func TestSchemaRegistryTopic(t *testing.T) {
 	want := l.CompareAll(ctx, "_schemas")
 	store := read(want)
 	for _, r := range clients.Readers() {
-		got, err := r.Read(ctx, clients.Read{Bootstrap: l.Copy(), Topic: "_schemas", Isolation: oracle.ReadCommitted, Expect: len(want)})
+		got, err := r.Read(ctx, clients.Read{Bootstrap: l.CopyAddr(), Topic: "_schemas", Isolation: oracle.ReadCommitted, Expect: len(want)})
 		require.NoError(t, err)
 		require.Equal(t, store, read(got.Recs), r.Name)
 	}
@@ -385,7 +385,7 @@ func TestTwoThousandPartitions(t *testing.T) {
 	same := func() bool {
 		there, err := from.ListEndOffsets(ctx, "wide")
 		require.NoError(t, err)
-		pcl, err := kgo.NewClient(kgo.SeedBrokers(l.Copy()))
+		pcl, err := kgo.NewClient(kgo.SeedBrokers(l.CopyAddr()))
 		require.NoError(t, err)
 		defer pcl.Close()
 		here, err := kadm.NewClient(pcl).ListEndOffsets(ctx, "wide")
@@ -428,5 +428,5 @@ func TestTwoThousandPartitions(t *testing.T) {
 		t.Logf("read %d records from %s in %.1fs", len(out), bootstrap, time.Since(began).Seconds())
 		return out
 	}
-	require.Equal(t, read(src.Bootstrap()), read(l.Copy()))
+	require.Equal(t, read(src.Bootstrap()), read(l.CopyAddr()))
 }

@@ -18,54 +18,58 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
-// With clusters, every listener shows the cluster that has the clients. So a test looks at the other one as `lockstep verify`
-// does, through a proxy of its own that follows the ledger and takes no part in it. Nothing may be written there.
+// If the configuration file has the key clusters, every listener passes clients to the cluster that is in use. So a test reads the other
+// cluster through a proxy of its own, as `lockstep verify` does. That proxy reads the ledger, but never writes to it. Tests must not write
+// through that proxy.
 
-// look is such a proxy.
-type look struct {
+// readProxy is a Lockstep proxy that runs inside the test's process, in front of one cluster. A test uses it to read mirrored topics on the
+// cluster that the clients don't use, to which no front leads.
+type readProxy struct {
 	cluster *testkafka.Cluster
 	ports   *testkafka.Ports
 	end     func()
 }
 
-// looks are the proxies that a Lockstep's test has asked for so far.
-type looks struct {
-	t   testing.TB // they end with it
+// readProxySet holds the proxies through which a test reads a cluster's mirrored topics, at most one for each cluster. Each proxy runs in
+// the test's process, and is started on first use.
+type readProxySet struct {
+	t   testing.TB // the proxies end with this test
 	mu  sync.Mutex
-	all map[*testkafka.Cluster]*look
+	all map[*testkafka.Cluster]*readProxy
 }
 
-// Copy is the address at which a test reads what is mirrored into the destination.
-func (l *Lockstep) Copy() string {
+// CopyAddr returns the address at which a test reads the mirrored topics on the destination.
+func (l *Lockstep) CopyAddr() string {
 	l.t.Helper()
-	if !l.paired() || l.atFront || l.setup.Ahead {
+	if !l.hasClustersKey() || l.atFront || l.setup.Ahead {
 		return l.Bootstrap()
 	}
-	return l.Look(l.setup.Destination)
+	return l.ReadAddr(l.setup.Destination)
 }
 
-// Look returns an address for readers of one of the two clusters, whether that has the clients or not.
-func (l *Lockstep) Look(c *testkafka.Cluster) string {
+// ReadAddr returns an address at which a test can read the cluster c through a proxy, whether or not the clients use c.
+func (l *Lockstep) ReadAddr(c *testkafka.Cluster) string {
 	l.t.Helper()
-	addr, err := l.looks.at(c)
+	addr, err := l.readProxies.addrFor(c)
 	l.must(err)
 	return addr
 }
 
-// LookAnew restarts those proxies, which can't follow a cluster that has lost its ledger.
-func (l *Lockstep) LookAnew() {
+// RestartReadProxies restarts the proxies behind [Lockstep.ReadAddr]. Without a restart, such a proxy can't serve a cluster that has lost
+// its ledger.
+func (l *Lockstep) RestartReadProxies() {
 	l.t.Helper()
-	l.must(l.looks.renew())
+	l.must(l.readProxies.restart())
 }
 
-// AtFront is the same Lockstep, whose comparisons read at its front. It is for the time after a switch to the standby.
+// AtFront returns a handle on the same instance whose comparisons read through the front. Use it after a switch to the standby.
 func (l *Lockstep) AtFront() *Lockstep {
 	c := *l
 	c.atFront = true
 	return &c
 }
 
-func (ls *looks) at(c *testkafka.Cluster) (string, error) {
+func (ls *readProxySet) addrFor(c *testkafka.Cluster) (string, error) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	if k := ls.all[c]; k != nil {
@@ -75,13 +79,13 @@ func (ls *looks) at(c *testkafka.Cluster) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	k := &look{cluster: c, ports: ports, end: func() {}}
+	k := &readProxy{cluster: c, ports: ports, end: func() {}}
 	ls.all[c] = k
 	return ports.Addr(0), k.start(ls.t.Context())
 }
 
-// renew makes the proxies forget all that they knew, like an instance that starts again.
-func (ls *looks) renew() (err error) {
+// restart restarts all proxies, so that they lose their state as a restarted instance does.
+func (ls *readProxySet) restart() (err error) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for _, k := range ls.all {
@@ -91,14 +95,14 @@ func (ls *looks) renew() (err error) {
 	return err
 }
 
-func (ls *looks) close() {
+func (ls *readProxySet) close() {
 	for _, k := range ls.all {
 		k.end()
 		k.ports.Release()
 	}
 }
 
-func (k *look) start(ctx context.Context) error {
+func (k *readProxy) start(ctx context.Context) error {
 	seeds, log := k.cluster.Seeds(), slog.New(slog.DiscardHandler)
 	client := []kgo.Opt{kgo.SeedBrokers(seeds...)}
 	view := ledger.NewView(ledger.ViewOptions{Client: client, Logger: log})
@@ -115,7 +119,7 @@ func (k *look) start(ctx context.Context) error {
 	wg.Go(func() { fail(view.Run(life)) })
 	wg.Go(func() { fail(p.Run(life)) })
 	k.end = func() { p.Hurry(); cancel(); wg.Wait() }
-	err = await.Poll{Every: 50 * time.Millisecond, Limit: patience}.For(ctx, func(ctx context.Context) error {
+	err = await.Poll{Every: 50 * time.Millisecond, Limit: waitLimit}.For(ctx, func(ctx context.Context) error {
 		if err := view.WaitReady(ctx); err != nil {
 			return err
 		}

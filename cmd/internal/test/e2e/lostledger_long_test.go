@@ -142,7 +142,7 @@ func TestLostLedger(t *testing.T) {
 	status(`"STOPPED"`)
 	same(all...)
 	appendNumbers(ctx, t, src.Bootstrap(), running, 110, 115)
-	shown[running] = l.Same(ctx, proxy, src.Bootstrap(), running, 0)
+	shown[running] = l.RequireSame(ctx, proxy, src.Bootstrap(), running, 0)
 
 	l.Stop()
 	deleteLedger()
@@ -166,7 +166,7 @@ func TestLostLedger(t *testing.T) {
 	l.WaitState(ctx, running, 1, "PAUSED")
 	l.Verb(ctx, nil, "resume", "--topic", running)
 	appendNumbers(ctx, t, src.Bootstrap(), running, 115, 120)
-	require.Len(t, l.Same(ctx, proxy, src.Bootstrap(), running, 0), 20)
+	require.Len(t, l.RequireSame(ctx, proxy, src.Bootstrap(), running, 0), 20)
 	require.Len(t, recordsAt(ctx, t, l.Front(), stopped), 10, "the front shows the source")
 
 	// Without the descriptions, only a group's leader epoch tells of the stop.

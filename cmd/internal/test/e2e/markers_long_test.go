@@ -43,7 +43,7 @@ func TestSwitchWithIdleMarkers(t *testing.T) {
 		require.Contains(t, l.Switch(ctx, "--to", []string{e2e.Standby, e2e.Primary}[i%2]), "Nothing is missing")
 	}
 	for topic, want := range map[string]int64{"marker-1": 4, "marker-2": 2, "marker-3": 2} {
-		require.Len(t, l.Same(ctx, l.Copy(), l.Front(), topic, 0), int(want/2))
+		require.Len(t, l.RequireSame(ctx, l.CopyAddr(), l.Front(), topic, 0), int(want/2))
 		require.Equal(t, want, end(ctx, t, l.Front(), topic))
 	}
 }

@@ -100,7 +100,7 @@ func (m *migration) addMirror() {
 		require.NoError(m.t, content.CreateTopic(m.ctx, m.old.Cluster.Bootstrap(), topic, 1, nil))
 	}
 	m.new.AddFront("dc1")
-	m.new.Mirrors("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "same_offsets: {enabled: true}", "# way back")
+	m.new.AddMirror("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "same_offsets: {enabled: true}", "# way back")
 	m.run("check", "Ready to serve")
 	m.run("serve", "")
 }
@@ -214,7 +214,7 @@ func (m *migration) goBackAfterWrites() {
 	m.order()
 	m.switchOver()
 	m.order()
-	require.Len(m.t, m.old.Same(m.ctx, m.old.Bootstrap(), m.new.Bootstrap(), "orders", 0), int(m.next)-1, "all but the marker")
+	require.Len(m.t, m.old.RequireSame(m.ctx, m.old.Bootstrap(), m.new.Bootstrap(), "orders", 0), int(m.next)-1, "all but the marker")
 }
 
 func (m *migration) switchOldClusterOff() {

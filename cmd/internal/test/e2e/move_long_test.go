@@ -37,7 +37,7 @@ func newMoveSites(t *testing.T, sourceVersion string) moveSites {
 		}))
 	}
 	s := moveSites{site("a", sourceVersion), site("b", testkafka.DefaultVersion)}
-	s.b.Mirrors("from-a", s.a.Bootstrap(), []string{"move-.*"}, "groups: {interval: 1s}")
+	s.b.AddMirror("from-a", s.a.Bootstrap(), []string{"move-.*"}, "groups: {interval: 1s}")
 	s.a.Up()
 	s.b.Up()
 	for range 100 { // a transactional producer that gets the same id from both clusters is fenced when it comes back
@@ -148,7 +148,7 @@ func (s moveSites) thereAndBack(ctx context.Context, t *testing.T) {
 	move(s.a, s.b, "after the failover")
 
 	// Without a valid pair the topics would be left alone as foreign ones (W1).
-	s.a.Mirrors("from-b", s.b.Bootstrap(), []string{"move-live-.*"}, "groups: {interval: 1s}")
+	s.a.AddMirror("from-b", s.b.Bootstrap(), []string{"move-live-.*"}, "groups: {interval: 1s}")
 	s.a.Reload()
 	awaitMirroring(ctx, s.a, ms.topics())
 	move(s.b, s.a, "after the failback")
@@ -161,7 +161,7 @@ func (s moveSites) thereAndBack(ctx context.Context, t *testing.T) {
 		require.Equal(t, logs[m.topic], m.seen(), m.name)
 		require.LessOrEqual(t, len(m.aborts), 2, "%s aborts once for each move: %q", m.name, m.aborts)
 		t.Logf("%s: %d records, aborts: %.90q", m.name, len(logs[m.topic]), m.aborts)
-		s.b.Same(ctx, s.b.Bootstrap(), s.a.Bootstrap(), m.topic, 0)
+		s.b.RequireSame(ctx, s.b.Bootstrap(), s.a.Bootstrap(), m.topic, 0)
 	}
 	for _, m := range ms {
 		m.await(t, "it has not read all", func() bool { return maps.Equal(m.offsets, logs[m.topic]) })

@@ -47,14 +47,14 @@ func TestNewestKafka(t *testing.T) {
 		for _, topic := range topics {
 			l.WaitState(ctx, topic, 1, "MIRRORING")
 			l.WaitPosition(ctx, topic, 0, end(ctx, t, l.Front(), topic))
-			require.NotEmpty(t, l.Same(ctx, l.Look(follower), l.Front(), topic, 0))
+			require.NotEmpty(t, l.RequireSame(ctx, l.ReadAddr(follower), l.Front(), topic, 0))
 		}
 	}
 	fill(a, "new-")
 	commitOffset(ctx, t, a.Bootstrap(), group, topic, 3, 0)
 	l.Verb(ctx, nil, "check")
 	l.Launch()
-	everyAPIIsReviewed(ctx, t, b, l.Copy())
+	everyAPIIsReviewed(ctx, t, b, l.CopyAddr())
 	same(b, topics)
 	l.WaitGroup(ctx, topic, group, "synced", 3)
 

@@ -111,7 +111,7 @@ func TestOldSourceUncleanElection(t *testing.T) {
 			require.Contains(t, p.Error, "unclean.leader.election.enable=true")
 			l.Verb(ctx, nil, "set", "--mirror", "dc1", "--topic", uleTopic, "--unclean-leader-election", "true")
 			l.Verb(ctx, nil, "recover", "--topic", uleTopic)
-			l.WaitCut(ctx, uleTopic, 1)
+			l.WaitTruncated(ctx, uleTopic, 1)
 			l.WaitState(ctx, uleTopic, 1, "MIRRORING")
 			require.Len(t, l.CompareRaw(ctx, uleTopic, 0), 8)
 			require.Contains(t, l.Log(), "ULE_RECOVERY")

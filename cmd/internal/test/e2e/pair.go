@@ -16,24 +16,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Side is a cluster and the Lockstep in front of it, in one of the older forms; two of them mirror one another's topics.
+// Side is one cluster and the Lockstep instance in front of it, configured as an installation of its own in an older form of the
+// configuration file. Tests set up two Sides that mirror each other's topics.
 type Side struct {
 	*Lockstep
 	Cluster *testkafka.Cluster
 	name    string
-	mirrors []string // blocks of the configuration
+	mirrors []string // one block of the configuration file for each mirror
 }
 
-// NewSide reserves ports, so that the other side can name this one, and starts nothing.
-func NewSide(t testing.TB, b *Binary, why Older, name string, c *testkafka.Cluster) *Side {
+// NewSide reserves ports, so that the other side's configuration can contain this side's addresses. It doesn't start the instance.
+func NewSide(t testing.TB, b *Binary, why OlderFormReason, name string, c *testkafka.Cluster) *Side {
 	t.Helper()
 	l := newLockstep(t, b, Setup{Source: c, Destination: c, Older: why}, "lockstep-"+name+".log")
 	return &Side{Lockstep: l, Cluster: c, name: name}
 }
 
-// Mirrors declares a mirror of topics of an address, with further lines of its block. It takes effect with the next
-// Launch.
-func (s *Side) Mirrors(name, from string, topics []string, lines ...string) {
+// AddMirror adds a mirror that copies topics from the bootstrap address from. lines are further lines of the mirror's block. The mirror
+// takes effect with the next Launch.
+func (s *Side) AddMirror(name, from string, topics []string, lines ...string) {
 	s.t.Helper()
 	block := fmt.Sprintf("  - name: %s\n    source:\n      bootstrap: [%s]\n    topics:\n      include: [\"%s\"]\n"+
 		"    metadata_refresh: 500ms\n    retry_backoff_max: 1s\n    retry_attempts: 1000\n", name, from, strings.Join(topics, `", "`))
@@ -44,7 +45,7 @@ func (s *Side) Mirrors(name, from string, topics []string, lines ...string) {
 	s.WriteConfig()
 }
 
-// ReplaceConfig changes a text in the configuration file, for reloads.
+// ReplaceConfig replaces a text in the mirrors' blocks, and rewrites the configuration file. Tests call it before a reload.
 func (s *Side) ReplaceConfig(from, to string) {
 	s.t.Helper()
 	for i, m := range s.mirrors {
@@ -73,7 +74,7 @@ func (s *Side) Up() {
 	s.Launch()
 }
 
-// CLI runs a verb of the command line against this side, and returns its standard output and exit code.
+// CLI runs a lockstep command with this instance's configuration file, and returns the command's standard output and exit code.
 func (l *Lockstep) CLI(ctx context.Context, args ...string) (out string, code int) {
 	l.t.Helper()
 	var stdout, stderr bytes.Buffer
@@ -85,7 +86,8 @@ func (l *Lockstep) CLI(ctx context.Context, args ...string) (out string, code in
 	return stdout.String(), code
 }
 
-// Verb runs a verb that has to succeed, and decodes its JSON into v (nil: not).
+// Verb runs a lockstep command with --json, and fails the test unless the command succeeds. If v is not nil, Verb decodes the output into
+// v.
 func (l *Lockstep) Verb(ctx context.Context, v any, args ...string) {
 	l.t.Helper()
 	out, code := l.CLI(ctx, append(args, "--json")...)
@@ -99,7 +101,8 @@ func (l *Lockstep) Verb(ctx context.Context, v any, args ...string) {
 	}
 }
 
-// PartitionStatus is a row of describe, as far as tests look at it.
+// PartitionStatus is one row of `lockstep describe`, with the state, offsets and lag of a mirrored partition. It has only the fields that
+// tests check.
 type PartitionStatus struct {
 	Mirror            string   `json:"mirror"`
 	Topic             string   `json:"topic"`
@@ -119,13 +122,14 @@ type PartitionStatus struct {
 		Timestamp int64 `json:"timestamp"`
 		SourceEnd int64 `json:"sourceEnd"`
 	} `json:"left"`
-	Held    *Held  `json:"held"`
-	Outcome string `json:"outcome"`
-	Text    string `json:"text"`
+	Held    *BlockingTxns `json:"held"`
+	Outcome string        `json:"outcome"`
+	Text    string        `json:"text"`
 }
 
-// Held is who holds a partition back on the source.
-type Held struct {
+// BlockingTxns is the part of a `lockstep describe` row that lists the open transactions on the source which block the copying of a
+// partition.
+type BlockingTxns struct {
 	Offset        int64  `json:"offset"`
 	HighWatermark int64  `json:"high_watermark"`
 	Error         string `json:"error"`
@@ -138,13 +142,13 @@ type Held struct {
 	} `json:"transactions"`
 }
 
-// Describe asks the admin API for a topic's partitions; none when the topic is not mirrored.
+// Describe queries the admin API for the status of a topic's partitions. The result is empty if the topic is not mirrored.
 func (l *Lockstep) Describe(ctx context.Context, topic string) []PartitionStatus {
 	l.t.Helper()
 	return l.describe(ctx, "topic="+topic)
 }
 
-// DescribeAt is Describe for one of two clusters. Describe takes the one without clients.
+// DescribeAt is like Describe, but reports on the named cluster. Describe reports on the cluster that the clients don't use.
 func (l *Lockstep) DescribeAt(ctx context.Context, cluster, topic string) []PartitionStatus {
 	l.t.Helper()
 	return l.describe(ctx, "cluster="+cluster+"&topic="+topic)
@@ -184,22 +188,22 @@ func (l *Lockstep) WaitState(ctx context.Context, topic string, partitions int, 
 	return ps
 }
 
-// Same compares what readers see of a partition at two addresses, record by record, and returns it. The first is
-// waited for to reach the second's end.
-func (l *Lockstep) Same(ctx context.Context, follower, leader, topic string, partition int32) []oracle.Rec {
+// RequireSame waits until a partition ends at the same offset at the addresses follower and leader. It then compares the records at both
+// addresses one by one, and returns the records.
+func (l *Lockstep) RequireSame(ctx context.Context, follower, leader, topic string, partition int32) []oracle.Rec {
 	l.t.Helper()
 	end, err := oracle.LiveEnd(ctx, leader, topic, partition)
 	if err != nil {
 		l.t.Fatalf("end of %s-%d: %v\n%s", topic, partition, err, l.LogTail(40))
 	}
-	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: patience}.For(ctx, func(ctx context.Context) error {
+	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: waitLimit}.For(ctx, func(ctx context.Context) error {
 		if got, err := oracle.LiveEnd(ctx, follower, topic, partition); err != nil || got != end {
 			return errors.Join(fmt.Errorf("end of %s-%d: %d, want %d", topic, partition, got, end), err)
 		}
 		return nil
 	}))
 	var want []oracle.Rec
-	for _, iso := range levels {
+	for _, iso := range isolationLevels {
 		want, err = oracle.Dump(ctx, leader, topic, partition, oracle.ReadCommitted)
 		if err != nil {
 			l.t.Fatal(err)
@@ -209,7 +213,7 @@ func (l *Lockstep) Same(ctx context.Context, follower, leader, topic string, par
 			l.t.Fatalf("%s-%d %v: %v\n%s", topic, partition, iso, err, l.LogTail(40))
 		}
 		if iso == oracle.ReadUncommitted && len(got) > len(want) {
-			continue // aborted records of clients here
+			continue // The extra records are aborted records that clients have written to this cluster.
 		}
 		if d := oracle.Diff(want, got); d != "" {
 			l.t.Fatalf("%s-%d, %v: %s\n%s", topic, partition, iso, d, l.LogTail(40))

@@ -33,7 +33,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 	want := l.CompareAll(ctx, "live-epochs")
 
 	// The leader epoch shown is never behind the records': consumers would ask for metadata for ever.
-	meta, err := oracle.Lookup(ctx, l.Copy(), "live-epochs", 0)
+	meta, err := oracle.Lookup(ctx, l.CopyAddr(), "live-epochs", 0)
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, meta.Epoch, want[len(want)-1].LeaderEpoch)
 
@@ -41,7 +41,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 	chain := chainOf(want)
 	end := want[len(want)-1].Offset + 1
 	for e := int32(0); e <= chain[len(chain)-1].epoch; e++ {
-		gotE, gotO, err := oracle.EndOffsetFor(ctx, l.Copy(), "live-epochs", 0, e)
+		gotE, gotO, err := oracle.EndOffsetFor(ctx, l.CopyAddr(), "live-epochs", 0, e)
 		require.NoError(t, err)
 		wantE, wantO := endOffsetFor(chain, e, end)
 		require.Equal(t, [2]int64{int64(wantE), wantO}, [2]int64{int64(gotE), gotO}, "epoch %d of %v", e, chain)
@@ -66,7 +66,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 		read.Bootstrap = src.Bootstrap()
 		direct, err := clients.JavaRead(ctx, read)
 		require.NoError(t, err)
-		read.Bootstrap = l.Copy()
+		read.Bootstrap = l.CopyAddr()
 		proxied, err := clients.JavaRead(ctx, read)
 		require.NoError(t, err)
 		wantM, wantCut := direct.Find("truncation", 0)
@@ -208,7 +208,7 @@ func TestListOffsets(t *testing.T) {
 				}
 			}
 		}
-		got, err := clients.JavaOffsets(ctx, l.Copy(), topic, 1, times...)
+		got, err := clients.JavaOffsets(ctx, l.CopyAddr(), topic, 1, times...)
 		require.NoError(t, err)
 		for _, m := range got {
 			w, ok := want[m.Spec]

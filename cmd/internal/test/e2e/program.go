@@ -12,17 +12,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Program runs the processes of a [Lockstep]. It is a [Binary], or today's code in virtual time.
+// Program is a way to run lockstep commands, including `lockstep serve`, for a test. It is either a built executable ([Binary]), or the
+// current code inside the test's process, in virtual time.
 type Program interface {
-	// Prepare makes the program ready for another Lockstep, and returns 16 ports for it.
+	// Prepare makes the program ready to run one more instance, and returns 16 ports for that instance.
 	Prepare(t testing.TB) *testkafka.Ports
 	// Serve starts `lockstep serve`, and appends its output to a file.
 	Serve(t testing.TB, config, log string) (Process, error)
-	// Run runs any other command line to its end.
+	// Run runs any command other than serve, and waits until the command ends.
 	Run(ctx context.Context, t testing.TB, args []string, stdout, stderr io.Writer) (code int, err error)
 }
 
-// Process is a running `lockstep serve`.
+// Process is a handle on a running `lockstep serve`, through which a test signals, stops or kills it.
 type Process interface {
 	Alive() bool
 	Err() error
@@ -31,7 +32,7 @@ type Process interface {
 	Stop(limit time.Duration) error
 }
 
-// Prepare builds the binary, so that no test counts that as the time of a start.
+// Prepare builds the executable now, so that no test counts the build as part of an instance's start-up time.
 func (b *Binary) Prepare(t testing.TB) *testkafka.Ports {
 	t.Helper()
 	b.Path(t)
@@ -43,7 +44,7 @@ func (b *Binary) Prepare(t testing.TB) *testkafka.Ports {
 	return ports
 }
 
-// Serve starts a process that a data race ends at once.
+// Serve starts `lockstep serve` as a process that exits at its first data race.
 func (b *Binary) Serve(t testing.TB, config, log string) (Process, error) {
 	cmd := exec.Command(b.Path(t), "serve", "--config", config)
 	cmd.Env = append(os.Environ(), "GORACE=halt_on_error=1")
@@ -61,5 +62,5 @@ func (b *Binary) Run(ctx context.Context, t testing.TB, args []string, stdout, s
 	return 0, err
 }
 
-// binary returns the path of the program, for what only a real process can do.
+// binary returns the path of the executable. Only tests that need a real process may call it.
 func (l *Lockstep) binary() string { return l.program.(*Binary).Path(l.t) }

@@ -11,7 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Publish writes a test's result between two comments of a page in docs, if UPDATE_GOLDEN is set and the test has passed.
+// Publish writes a test's result into a page in docs, between two HTML comments that mark the place. It changes the page only if
+// UPDATE_GOLDEN is set and the test has passed.
 func Publish(t *testing.T, page, story, result string) {
 	t.Log("\n" + result)
 	root, err := testkafka.Repository()

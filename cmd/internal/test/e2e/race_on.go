@@ -2,5 +2,5 @@
 
 package e2e
 
-// raceDetector: the tests run with it, so the binary under test is built with it too.
+// raceDetector is true if the tests run with the race detector. The executable under test is then built with the race detector too.
 const raceDetector = true

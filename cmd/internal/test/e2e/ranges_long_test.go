@@ -34,7 +34,7 @@ func TestFaultsDuringRanges(t *testing.T) {
 		Include: []string{uleTopic}, Mirror: []string{"unclean_leader_election: true"},
 	})
 	same := func() {
-		l.WaitCut(ctx, uleTopic, 1)
+		l.WaitTruncated(ctx, uleTopic, 1)
 		l.Verify(ctx, uleTopic)
 	}
 	leads := func(broker int32, inSync int) {

@@ -10,7 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// The released commits. Later ones open their ledgers, run beside them, and keep what scripts could use of them.
+// These are the commits of the releases. Later releases must open the ledgers that these releases wrote, run beside their instances, and
+// keep everything that scripts could rely on.
 const (
 	Release01 = "c2c31d6"
 	Release02 = "9fd705b"
@@ -20,7 +21,8 @@ const (
 	Release06 = "c15d51fd"
 )
 
-// Release is a row of the table in docs/changelog.md.
+// Release is the version number and the commit of one Lockstep release, as listed in docs/changelog.md. Compatibility tests use it to build
+// that release.
 type Release struct{ Name, Commit string }
 
 // Releases returns all releases, the oldest first.

@@ -43,7 +43,7 @@ func TestStreamsPurgesAheadOfItsOutput(t *testing.T) {
 		require.NoError(t, s.writer.Flush(s.ctx))
 		time.Sleep(50 * time.Millisecond)
 	}
-	proxy := kadm.NewClient(groupClient(t, l.Copy()))
+	proxy := kadm.NewClient(groupClient(t, l.CopyAddr()))
 	start := func(adm *kadm.Client) int64 {
 		starts, _ := adm.ListStartOffsets(s.ctx, middle) // the topic comes with the application
 		return starts[middle][0].Offset

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// HoldSockets binds all of this Lockstep's ports until the test ends, as a socket unit of systemd does.
-func (l *Lockstep) HoldSockets() (sockets []*os.File) {
+// BindSockets binds all of this instance's ports until the test ends, as a socket unit of systemd does.
+func (l *Lockstep) BindSockets() (sockets []*os.File) {
 	l.t.Helper()
 	for i := range 16 {
 		ln, err := net.Listen("tcp", l.ports.Addr(i))
@@ -28,8 +28,8 @@ func (l *Lockstep) HoldSockets() (sockets []*os.File) {
 	return sockets
 }
 
-// Spawn starts a process with further flags, and passes it sockets as systemd does. It does not wait for the process,
-// and leaves the one before it running.
+// Spawn starts `lockstep serve` with further flags, and passes it sockets as systemd does. Spawn doesn't wait until the new process is
+// ready, and leaves the previous process running.
 func (l *Lockstep) Spawn(sockets []*os.File, flags ...string) {
 	l.t.Helper()
 	cmd := exec.Command("sh", append([]string{"-c", `LISTEN_PID=$$ exec "$@"`, "sh", l.binary(), "serve", "--config", l.conf}, flags...)...)

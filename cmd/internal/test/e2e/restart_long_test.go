@@ -153,7 +153,7 @@ func TestCleanRestart(t *testing.T) {
 			l := e2e.Prepare(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"restart-.*"}})
 			var sockets []*os.File
 			if how == "activation" {
-				sockets = l.HoldSockets()
+				sockets = l.BindSockets()
 			}
 			l.Spawn(sockets, "--handover", handover)
 			l.WaitReady()

@@ -105,7 +105,7 @@ func (s service) asDestination(ctx context.Context, t *testing.T) {
 	for _, topic := range topics {
 		appendNumbers(ctx, t, src.Bootstrap(), topic, 0, 10)
 		l.WaitState(ctx, topic, 1, "MIRRORING")
-		require.Len(t, l.Same(ctx, l.Copy(), src.Bootstrap(), topic, 0), 10)
+		require.Len(t, l.RequireSame(ctx, l.CopyAddr(), src.Bootstrap(), topic, 0), 10)
 	}
 	l.Switch(ctx, "--to", e2e.Standby)
 	for _, topic := range topics {

@@ -206,7 +206,7 @@ func TestShareConsumersMove(t *testing.T) {
 	q.done(backlog)
 
 	// A record that was written past the proxy lies hidden between the mirrored ones.
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), jobsTopic, 0)
+	b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), jobsTopic, 0)
 	_, err := content.Produce(ctx, b.Cluster.Bootstrap(), jobsTopic, 0,
 		content.BatchOf(0, time.Now().UnixMilli(), 0, "k=hidden", "k=hidden", "k=hidden"))
 	require.NoError(t, err)
@@ -250,7 +250,7 @@ func TestShareConsumersMove(t *testing.T) {
 	b.Switch(ctx, "--back")
 	q.work("back", 0)
 	b.WaitSwitchable(ctx)
-	b.Same(ctx, b.Bootstrap(), a.Bootstrap(), jobsTopic, 0)
+	b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), jobsTopic, 0)
 	b.Verb(ctx, nil, "groups", "sync", "--all")
 
 	// The groups are done with records that the source takes with it, and must not skip those that get their offsets.

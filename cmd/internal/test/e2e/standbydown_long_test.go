@@ -36,7 +36,7 @@ func TestFrontRestartsWhileTheStandbyIsDown(t *testing.T) {
 	put(ctx, t, l.Front(), topic, 2, "after a restart")
 	require.NoError(t, dst.StartBroker(ctx, 1))
 	l.Switch(ctx)
-	require.Len(t, l.Same(ctx, l.Front(), src.Bootstrap(), topic, 0), 3)
+	require.Len(t, l.RequireSame(ctx, l.Front(), src.Bootstrap(), topic, 0), 3)
 
 	require.NoError(t, dst.Kill(1))
 	l.Kill9()

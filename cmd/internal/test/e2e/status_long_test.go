@@ -116,7 +116,7 @@ func TestVerdictOfTwoInstances(t *testing.T) {
 	const gone = `^Cluster primary unreachable for .*: a failover loses .* the topic was at most [\d.]+ s behind; group offsets were at most [\d.]+ s behind\n`
 	s.shows(a, monitor.PathOverview, fmt.Sprintf("Instance %s took over from %s", a.ID(), b.ID()))
 	s.judges(a, gone)
-	a.RestartShut()
+	a.RestartUnready()
 	v := s.judges(a, gone)
 	require.WithinRange(t, before(&v, v.LossSeconds), whole.Add(-time.Second), died)
 	require.Equal(t, "lockstep switch --to standby --lost", v.Command.String())
@@ -203,7 +203,7 @@ func newTroubledSite(t *testing.T) *troubledSite {
 	s.fleet = e2e.StartFleet(t, &binary, setup, 2)
 	s.fleet.WaitSpread(s.ctx, "t-many", 12)
 	s.well()
-	if s.fleet[0].Owned(s.ctx, "t-one") > 0 { // most troubles then happen on the instance that is not asked
+	if s.fleet[0].OwnedPartitions(s.ctx, "t-one") > 0 { // most troubles then happen on the instance that is not asked
 		s.fleet[0], s.fleet[1] = s.fleet[1], s.fleet[0]
 	}
 	s.page.Open(s.fleet[0].Admin())

@@ -166,7 +166,7 @@ func TestStopWithoutSourceAndBroker(t *testing.T) {
 	}
 	require.NoError(t, src.Kill(1))
 	require.NoError(t, dst.Kill(3))
-	l.RestartShut()
+	l.RestartUnready()
 	began := time.Now()
 	l.FailOver(ctx, e2e.Standby)
 	t.Logf("MEASURED FO-05: a stop without the source and one broker less took %.1fs", time.Since(began).Seconds())

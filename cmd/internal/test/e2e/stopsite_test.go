@@ -33,7 +33,7 @@ type stopSite struct {
 // launch starts an instance.
 func (s stopSite) launch(name string, lines ...string) stopSite {
 	side := e2e.NewSide(s.t, &binary, e2e.WithoutFront, name, s.dst)
-	side.Mirrors("dc1", s.src.Bootstrap(), []string{"s-.*"}, lines...)
+	side.AddMirror("dc1", s.src.Bootstrap(), []string{"s-.*"}, lines...)
 	side.ReplaceConfig("metadata_refresh: 500ms", "metadata_refresh: 1h")
 	side.Up()
 	s.Lockstep = side.Lockstep
@@ -140,7 +140,7 @@ func (s stopSite) dump(bootstrap, topic string, partition int32) []oracle.Rec {
 // equal checks that a partition has the source's n records at their offsets.
 func (s stopSite) equal(topic string, partition int32, n int) {
 	s.t.Helper()
-	got := s.dump(s.Copy(), topic, partition)
+	got := s.dump(s.CopyAddr(), topic, partition)
 	require.Empty(s.t, oracle.Diff(s.dump(s.src.Bootstrap(), topic, partition), got))
 	require.Equal(s.t, n, len(got))
 }

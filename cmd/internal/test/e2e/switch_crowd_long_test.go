@@ -61,7 +61,7 @@ func TestCrowdW10FewerBrokersAndALateWayBack(t *testing.T) {
 	s.worksAt(ctx, s.setup.Destination)
 
 	peer := e2e.NewSide(t, &binary, e2e.TwoInstallations, "peer", s.setup.Source)
-	peer.Mirrors("dc1", s.l.Bootstrap(), s.Topics())
+	peer.AddMirror("dc1", s.l.Bootstrap(), s.Topics())
 	peer.Up()
 	s.l.Reconfigure(func(to *e2e.Setup) { to.SourceBootstrap, to.Mirror = peer.Bootstrap(), []string{peer.SourceAdmin()} })
 	s.l.Reload()
@@ -142,7 +142,7 @@ func TestCrowdSourceLost(t *testing.T) {
 	s := newCrowdSite(ctx, t, crowd.Twenty(), testkafka.Options{}, testkafka.Options{})
 	s.begin(ctx)
 	require.NoError(t, s.verdict(ctx).Err())
-	s.same(ctx, s.l.Copy(), s.setup.Source.Bootstrap())
+	s.same(ctx, s.l.CopyAddr(), s.setup.Source.Bootstrap())
 
 	require.NoError(t, s.setup.Source.Kill(1))
 	require.NoError(t, s.Write())

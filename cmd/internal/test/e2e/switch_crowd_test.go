@@ -114,7 +114,7 @@ func (s *crowdSite) same(ctx context.Context, follower, leader string) {
 	s.t.Helper()
 	for _, topic := range s.Topics() {
 		for p := range int32(s.partitions) {
-			s.l.Same(ctx, follower, leader, topic, p)
+			s.l.RequireSame(ctx, follower, leader, topic, p)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func (s *crowdSite) thereAndBack(ctx context.Context, roundTrips int) {
 	for _, m := range v.Moves {
 		require.Zero(s.t, m.MostAborts(), m.Aborts)
 	}
-	s.same(ctx, s.l.Copy(), s.l.Front())
+	s.same(ctx, s.l.CopyAddr(), s.l.Front())
 	require.NotRegexp(s.t, `aligned.*live=true anew=true`, s.l.Log(), "nothing is copied anew")
 }
 

@@ -122,10 +122,10 @@ func TestW13W15SwitchBesideOthers(t *testing.T) {
 	c := e2e.NewSide(t, &binary, e2e.TwoInstallations, "c", destination(t, 1))
 	b.AddFront("dc1")
 	a := e2e.NewSide(t, &binary, e2e.TwoInstallations, "a", src)
-	a.Mirrors("dc1", b.Bootstrap(), []string{topic})
-	b.Mirrors("dc1", a.Bootstrap(), []string{topic}, fmt.Sprintf("source_admin: {address: %q}", refusingHeldOnce(t, a.Admin())))
-	b.Mirrors("other", a.Bootstrap(), []string{other})
-	c.Mirrors("chain", b.Bootstrap(), []string{topic})
+	a.AddMirror("dc1", b.Bootstrap(), []string{topic})
+	b.AddMirror("dc1", a.Bootstrap(), []string{topic}, fmt.Sprintf("source_admin: {address: %q}", refusingHeldOnce(t, a.Admin())))
+	b.AddMirror("other", a.Bootstrap(), []string{other})
+	c.AddMirror("chain", b.Bootstrap(), []string{topic})
 	a.Up()
 	b.Up()
 	c.Up()
@@ -148,10 +148,10 @@ func TestW13W15SwitchBesideOthers(t *testing.T) {
 	require.NotContains(t, out, "Nothing is missing")
 	moved.exact(ctx, t, b.Front())
 	require.NotContains(t, c.Log(), "FAILED")
-	a.Same(ctx, a.Bootstrap(), b.Bootstrap(), topic, 0)
-	c.Same(ctx, c.Bootstrap(), b.Bootstrap(), topic, 0)
+	a.RequireSame(ctx, a.Bootstrap(), b.Bootstrap(), topic, 0)
+	c.RequireSame(ctx, c.Bootstrap(), b.Bootstrap(), topic, 0)
 	stays.exact(ctx, t, src.Bootstrap())
-	b.Same(ctx, b.Bootstrap(), src.Bootstrap(), other, 0)
+	b.RequireSame(ctx, b.Bootstrap(), src.Bootstrap(), other, 0)
 }
 
 // The driver, or another instance at either site, is killed or frozen when an attempt has reached a step, or the leader changes
@@ -225,5 +225,5 @@ func TestW12W13SwitchWithFaults(t *testing.T) {
 		ended()
 	}
 	producer.exact(ctx, t, f[1].Front())
-	f[2].Same(ctx, f[2].Look(clusters[to]), f[2].Front(), topic, 0)
+	f[2].RequireSame(ctx, f[2].ReadAddr(clusters[to]), f[2].Front(), topic, 0)
 }

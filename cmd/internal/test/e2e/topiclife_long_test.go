@@ -73,7 +73,7 @@ type lifeCase struct {
 func (c *lifeCase) topic(name string) string { return c.mirror + "-" + name }
 
 func (c *lifeCase) declare(side *e2e.Side, from string, lines ...string) {
-	side.Mirrors(c.mirror, from, []string{c.topic(".*")}, lines...)
+	side.AddMirror(c.mirror, from, []string{c.topic(".*")}, lines...)
 }
 
 // onlyAtFences makes deletions follow, and the periodic sync so rare that only a stop or a switch can carry a change.
@@ -89,7 +89,7 @@ func (c *lifeCase) begin(names ...string) {
 	c.b.Up()
 	for _, name := range names {
 		c.b.WaitState(c.ctx, c.topic(name), 1, "MIRRORING")
-		c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic(name), 0)
+		c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic(name), 0)
 	}
 }
 
@@ -212,7 +212,7 @@ func (c *lifeCase) deletedOnTheSource() {
 	c.holds(proxy, "again", 0, "old")
 	c.follow(c.ready(1)[0].Remedy)
 	c.b.WaitState(c.ctx, c.topic("again"), 2, "MIRRORING")
-	require.Len(c.t, c.b.Same(c.ctx, proxy, c.src, c.topic("again"), 1), 1)
+	require.Len(c.t, c.b.RequireSame(c.ctx, proxy, c.src, c.topic("again"), 1), 1)
 	c.holds(proxy, "again", 0)
 	c.ready(0)
 
@@ -227,7 +227,7 @@ func (c *lifeCase) copyDeletedHere() {
 	c.remove(c.dst, "z")
 	until(c.ctx, c.t, "a fresh copy", func() bool { return c.has(c.dst, "z") })
 	c.b.WaitState(c.ctx, c.topic("z"), 1, "MIRRORING")
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic("z"), 0), 1)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("z"), 0), 1)
 	c.ready(0)
 
 	// Without the source there is no fresh copy, and the stop says so.
@@ -258,7 +258,7 @@ func (c *lifeCase) copyDeletedHere() {
 	})
 	require.False(c.t, c.has(c.dst, "z"))
 	c.follow(why)
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), c.src, c.topic("z"), 0), 1)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("z"), 0), 1)
 }
 
 // change does one thing to each of the topics gone, again and grown, and creates the topic new.
@@ -316,7 +316,7 @@ func (c *lifeCase) afterAFailover() {
 
 	// The added partitions fail back, and over again.
 	grown := c.topic("grown")
-	c.a.Mirrors(c.mirror, proxy, []string{grown})
+	c.a.AddMirror(c.mirror, proxy, []string{grown})
 	c.a.Up()
 	c.a.WaitState(c.ctx, grown, 3, "MIRRORING")
 	c.a.Verb(c.ctx, nil, "stop", "--topic", grown)
@@ -325,7 +325,7 @@ func (c *lifeCase) afterAFailover() {
 	c.b.ReplaceConfig(c.src, c.a.Bootstrap())
 	c.b.Up()
 	c.b.Verb(c.ctx, nil, "start", "--topic", grown)
-	c.b.Same(c.ctx, proxy, c.a.Bootstrap(), grown, 2)
+	c.b.RequireSame(c.ctx, proxy, c.a.Bootstrap(), grown, 2)
 	c.holds(proxy, "grown", 2, "added", "back")
 
 	c.b.Verb(c.ctx, nil, "stop", "--topic", grown)
@@ -401,14 +401,14 @@ func (c *lifeCase) switchAndBack() {
 	require.EqualValues(c.t, 1, c.write(front, "grown", 2, "more"))
 	c.b.WaitState(c.ctx, c.topic("grown"), 3, "MIRRORING")
 	c.b.WaitState(c.ctx, c.topic("again"), 1, "MIRRORING")
-	require.Len(c.t, c.b.Same(c.ctx, c.b.Bootstrap(), front, c.topic("grown"), 2), 2)
+	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), front, c.topic("grown"), 2), 2)
 	require.False(c.t, c.has(c.dst, "new"))
 }
 
 // Clients delete a topic that the way back has not taken over yet.
 func (c *lifeCase) deletedBeforeTheTakeOver() {
 	c.b.AddFront(c.mirror)
-	c.a.Mirrors(c.mirror, c.b.Bootstrap(), []string{c.topic("stays")})
+	c.a.AddMirror(c.mirror, c.b.Bootstrap(), []string{c.topic("stays")})
 	c.declare(c.b, c.a.Bootstrap(), c.a.SourceAdmin())
 	onlyAtFences(c.a)
 	c.a.Up()

@@ -59,7 +59,7 @@ func TestTopicRules(t *testing.T) {
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			side := e2e.NewSide(t, &binary, e2e.WithoutFront, "rules", dst)
-			side.Mirrors(x.name, src.Bootstrap(), []string{x.name + ".*"})
+			side.AddMirror(x.name, src.Bootstrap(), []string{x.name + ".*"})
 			x.run(&ruleCase{Side: side, t: t, src: src.Bootstrap(), from: admin(t, src), to: admin(t, dst)}, withTimeout(t, time.Minute))
 		})
 	}
@@ -146,7 +146,7 @@ func (c *ruleCase) inherited(ctx context.Context) {
 	c.write(ctx, "inherited-existing", 0, 5, lastMonth, "v")
 	c.Up()
 	c.WaitState(ctx, topic, 1, "MIRRORING")
-	c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 
 	// This topic is past its retention on both sides, and only the destination has deleted it yet. That proves that
 	// the destination's retention has run, and it is no reason for a warning.
@@ -156,8 +156,8 @@ func (c *ruleCase) inherited(ctx context.Context) {
 	out, _ := c.CLI(ctx, "status", "--wide")
 	require.NotContains(t, out, "! topic ")
 
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 100)
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, "inherited-existing", 0), 5)
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0), 100)
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, "inherited-existing", 0), 5)
 	require.Equal(t, "-1", c.config(ctx, topic, "retention.ms"))
 	require.Equal(t, "-1", c.config(ctx, topic, "retention.bytes"))
 	require.Equal(t, "999999999", c.config(ctx, "inherited-compact", "delete.retention.ms"))
@@ -212,12 +212,12 @@ func (c *ruleCase) excluded(ctx context.Context) {
 		_, body, err := c.Get(ctx, "/v1/topics")
 		return err == nil && !strings.Contains(body, "has deleted")
 	})
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 5)
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0), 5)
 	c.prints(ctx, 0, "equal: 5 records", "verify")
 
 	// A failover does not call such a topic complete.
 	c.write(ctx, topic, 0, 1, 0, "v")
-	c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 	require.NoError(t, content.DeleteRecords(ctx, c.Cluster.Bootstrap(), topic, 0, 103))
 	c.shows(ctx, "/metrics", metric+"3\n")
 	c.prints(ctx, 0, "Not here: old records that the destination's retention has deleted", "stop", "--topic", topic)
@@ -235,14 +235,14 @@ func (c *ruleCase) segments(ctx context.Context) {
 	require.NoError(t, content.SetConfig(ctx, c.src, "segments-lowered", "segment.bytes", "1500000"))
 	require.Contains(t, c.findings(ctx, 0), "warn [segments-small]: "+raised)
 	c.Up()
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, "segments-small", 0), 20)
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, "segments-large", 0), 1)
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, "segments-small", 0), 20)
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, "segments-large", 0), 1)
 	require.Equal(t, "1048576", c.config(ctx, "segments-small", "segment.bytes"))
 	require.Contains(t, c.Log(), raised)
 
 	require.Contains(t, c.shows(ctx, "/v1/partitions?topic=segments-lowered", "RECORD_LIST_TOO_LARGE"), "raise segment.bytes above 2097")
 	require.NoError(t, content.SetConfig(ctx, c.src, "segments-lowered", "segment.bytes", "3000000"))
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, "segments-lowered", 0), 1)
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, "segments-lowered", 0), 1)
 }
 
 // A topic is created again with more partitions and a short retention, once while Lockstep runs and once while it is down.
@@ -263,7 +263,7 @@ func (c *ruleCase) recreated(ctx context.Context) {
 		c.create(ctx, topic, 2, nil)
 		c.write(ctx, topic, 0, 5, lastMonth, "old")
 		c.WaitState(ctx, topic, 2, "MIRRORING")
-		old[topic] = c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+		old[topic] = c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 	}
 	again(topics[0])
 	c.shows(ctx, "/v1/topics?topic="+topics[0], "topic_recreated")
@@ -291,7 +291,7 @@ func (c *ruleCase) recreated(ctx context.Context) {
 	c.Verb(ctx, nil, "start", "--topic", topics[0], "--discard-local")
 	c.WaitState(ctx, topics[0], 4, "MIRRORING")
 	for p := range int32(4) {
-		require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topics[0], p), 8)
+		require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, topics[0], p), 8)
 	}
 }
 
@@ -304,7 +304,7 @@ func (c *ruleCase) onExclude(ctx context.Context) {
 	c.create(ctx, topic, 1, nil)
 	c.write(ctx, topic, 0, 3, 0, "v")
 	c.Up()
-	c.Same(ctx, c.Bootstrap(), c.src, topic, 0)
+	c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0)
 
 	c.ReplaceConfig("    topics:\n", "    topics:\n      exclude: [onexclude]\n      on_exclude: hold\n")
 	c.shows(ctx, "/v1/topics", "topics.on_exclude is hold")
@@ -313,7 +313,7 @@ func (c *ruleCase) onExclude(ctx context.Context) {
 	require.ErrorIs(t, err, kerr.PolicyViolation)
 	c.write(ctx, topic, 0, 2, 0, "v")
 	c.ReplaceConfig("[onexclude]", "[none]")
-	require.Len(t, c.Same(ctx, c.Bootstrap(), c.src, topic, 0), 5, "a held topic goes on when it is selected again")
+	require.Len(t, c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0), 5, "a held topic goes on when it is selected again")
 
 	c.Stop()
 	c.ReplaceConfig("[none]\n      on_exclude: hold", "[onexclude]")

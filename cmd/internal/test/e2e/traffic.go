@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// Traffic writes to a topic of the source until Stop, at a modest rate: small batches, several partitions, some in
-// transactions that are aborted now and then.
+// Traffic is a background load for tests: two producers that write small batches to several partitions of a source topic, at a modest rate,
+// until Stop is called. One producer uses transactions, and aborts some of them.
 type Traffic struct {
 	cluster    *testkafka.Cluster
 	topic      string
@@ -27,7 +27,7 @@ type Traffic struct {
 	count      int
 }
 
-// StartTraffic begins; the test's end stops it.
+// StartTraffic starts the producers. They stop at the latest when the test ends.
 func StartTraffic(t testing.TB, c *testkafka.Cluster, topic string, partitions int32) *Traffic {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -37,8 +37,8 @@ func StartTraffic(t testing.TB, c *testkafka.Cluster, topic string, partitions i
 		t.Fatal(err)
 	}
 	w.wg.Add(2)
-	go func() { defer w.wg.Done(); w.fail(w.plain(ctx, plain)) }()
-	go func() { defer w.wg.Done(); w.fail(w.transactions(ctx)) }()
+	go func() { defer w.wg.Done(); w.fail(w.writePlain(ctx, plain)) }()
+	go func() { defer w.wg.Done(); w.fail(w.writeTransactions(ctx)) }()
 	t.Cleanup(func() {
 		cancel()
 		w.wg.Wait()
@@ -62,7 +62,7 @@ func (w *Traffic) fail(err error) {
 	}
 }
 
-// Stop ends the writing, waits for what is under way, transaction markers included, and returns how many records were
+// Stop stops the producers, and waits for the writes in flight and for the transaction markers. It returns how many records were
 // acknowledged.
 func (w *Traffic) Stop(t testing.TB) int {
 	t.Helper()
@@ -71,7 +71,7 @@ func (w *Traffic) Stop(t testing.TB) int {
 	if w.err != nil {
 		t.Fatalf("traffic: %v", w.err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
 	defer cancel()
 	for p := range w.partitions {
 		if err := content.WaitDecided(ctx, w.cluster.Bootstrap(), w.topic, p); err != nil {
@@ -81,8 +81,8 @@ func (w *Traffic) Stop(t testing.TB) int {
 	return w.count
 }
 
-// send writes n records to every partition. It finishes what it began: cancelling a kgo producer in the middle
-// would leave it open whether its records are in the log.
+// send writes n records to every partition. Stop doesn't interrupt send, because after cancelling a kgo producer, nobody could tell whether
+// its records are in the log.
 func (w *Traffic) send(cl *kgo.Client, round, n int, kind string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -106,7 +106,7 @@ func (w *Traffic) send(cl *kgo.Client, round, n int, kind string) error {
 	return nil
 }
 
-func (w *Traffic) plain(ctx context.Context, cl *kgo.Client) error {
+func (w *Traffic) writePlain(ctx context.Context, cl *kgo.Client) error {
 	for i := 0; backoff.Sleep(ctx, 10*time.Millisecond); i++ {
 		if err := w.send(cl, i, 1+i%7, "plain"); err != nil {
 			return err
@@ -115,10 +115,10 @@ func (w *Traffic) plain(ctx context.Context, cl *kgo.Client) error {
 	return nil
 }
 
-// transactions writes some until ctx ends. kgo can't go on with a producer id after some errors (a coordinator that no
-// metadata lists, while brokers restart): then the next client has the same transactional id, like an application that
-// is restarted, and aborts what is open.
-func (w *Traffic) transactions(ctx context.Context) error {
+// writeTransactions writes transactions until ctx ends. After some errors, kgo can't continue with its producer id, for example when
+// brokers restart and no Metadata response lists the coordinator. writeTransactions then creates a new client with the same transactional
+// id, like a restarted application. The new client aborts the open transaction.
+func (w *Traffic) writeTransactions(ctx context.Context) error {
 	for round, failed := 0, 0; ctx.Err() == nil; {
 		cl, err := trafficClient(w.cluster, kgo.TransactionalID(w.topic+"-traffic"), kgo.TransactionTimeout(30*time.Second))
 		if err != nil {

@@ -53,7 +53,7 @@ func TestLargeTransaction(t *testing.T) {
 	require.Equal(t, verify.Equal, r.Outcome)
 	require.EqualValues(t, n, r.Records)
 	for _, iso := range []oracle.Isolation{oracle.ReadCommitted, oracle.ReadUncommitted} {
-		require.Len(t, values(ctx, t, l.Copy(), topic, iso), n)
+		require.Len(t, values(ctx, t, l.CopyAddr(), topic, iso), n)
 	}
 }
 
@@ -85,12 +85,12 @@ func values(ctx context.Context, t *testing.T, bootstrap, topic string, iso orac
 func waitEnd(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, partition int32, want int64) {
 	t.Helper()
 	err := await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(ctx context.Context) error {
-		last, err := oracle.LiveEnd(ctx, l.Copy(), topic, partition)
+		last, err := oracle.LiveEnd(ctx, l.CopyAddr(), topic, partition)
 		if err != nil {
 			return err
 		}
 		for _, iso := range []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted} {
-			o, err := oracle.ListOffset(ctx, l.Copy(), topic, partition, iso, oracle.Latest)
+			o, err := oracle.ListOffset(ctx, l.CopyAddr(), topic, partition, iso, oracle.Latest)
 			recordsBeyond := o.Offset > want && last != want // Only markers and holes may follow the wanted end.
 			if err != nil || o.Offset < want || recordsBeyond {
 				return errors.Join(fmt.Errorf("%s-%d ends at %d for %v, want %d", topic, partition, o.Offset, iso, want), err)

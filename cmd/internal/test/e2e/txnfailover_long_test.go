@@ -154,7 +154,7 @@ func writeIdempotent(ctx context.Context, t *testing.T, bootstrap, topic, prefix
 }
 
 // waitHeld waits until it is known who holds a partition back.
-func waitHeld(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, partition int32) (held *e2e.Held) {
+func waitHeld(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, partition int32) (held *e2e.BlockingTxns) {
 	t.Helper()
 	err := await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(ctx context.Context) error {
 		all := l.Describe(ctx, topic)

@@ -44,7 +44,7 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	commit(ctx, t, manual(t, l.Front(), kgo.TransactionalID("app-a")), topic, "a2") // offset 3, marker 4
 	waitEnd(ctx, t, l, topic, 0, 4)
 	want := []string{"a0", "a1", "a2"}
-	require.Equal(t, want, values(ctx, t, l.Look(b), topic, oracle.ReadCommitted))
+	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
 	require.NoError(t, content.WaitDecided(ctx, l.Front(), topic, 0))
 	l.WaitPosition(ctx, topic, 0, 5)
 	markers := aborts(ctx, t, b, topic)
@@ -53,7 +53,7 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	require.Zero(t, openTxns(ctx, t, b, topic))
 	require.Equal(t, markers+2, aborts(ctx, t, b, topic))
 	require.Error(t, direct.EndTransaction(ctx, kgo.TryCommit), "it was fenced")
-	require.Equal(t, want, values(ctx, t, l.Look(b), topic, oracle.ReadCommitted))
+	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
 
 	// TX-07: each kind of client reads up to what it takes for the end: its position or the high watermark.
 	recs, err := oracle.Dump(ctx, a.Bootstrap(), topic, 0, oracle.ReadCommitted)
@@ -68,19 +68,19 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	commit(ctx, t, manual(t, l.Front(), kgo.TransactionalID("app-b")), topic, "b0")
 	want = append(want, "b0")
 	require.NoError(t, content.WaitDecided(ctx, l.Front(), topic, 0))
-	stable := end(ctx, t, l.Look(b), topic)
+	stable := end(ctx, t, l.ReadAddr(b), topic)
 	native := openTxn(ctx, t, b.Bootstrap(), topic, "native") // it stays with this cluster
 	_, _, _, err = content.HangTransaction(ctx, l.Front(), topic, 0, "native-hanging")
 	require.NoError(t, err)
 	require.NoError(t, manual(t, l.Front()).ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("behind")}).FirstErr())
-	require.Equal(t, want, values(ctx, t, l.Look(b), topic, oracle.ReadCommitted))
+	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
 
 	// A takes over what is decided, and is failed over to: nobody waits for those transactions.
 	l.FailBack(ctx)
 	l.WaitState(ctx, topic, 1, "MIRRORING")
 	l.WaitPosition(ctx, topic, 0, stable)
 	require.Len(t, waitHeld(ctx, t, l, topic, 0).Transactions, 2)
-	require.Equal(t, want, values(ctx, t, l.Look(a), topic, oracle.ReadUncommitted))
+	require.Equal(t, want, values(ctx, t, l.ReadAddr(a), topic, oracle.ReadUncommitted))
 	p = failOver(ctx, t, l, e2e.Primary, topic)
 	require.Equal(t, stable+3, p.LMO, "behind the two transactions that are left out")
 	want = append(want, "behind")
@@ -95,18 +95,18 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	require.Error(t, native.EndTransaction(ctx, kgo.TryCommit), "it was fenced")
 	require.NoError(t, manual(t, l.Front()).ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("a4")}).FirstErr())
 	want = append(want, "a4")
-	l.Same(ctx, l.Look(b), l.Look(a), topic, 0)
-	require.Equal(t, want, values(ctx, t, l.Look(b), topic, oracle.ReadCommitted))
-	require.Len(t, values(ctx, t, l.Look(b), topic, oracle.ReadUncommitted), len(want)+2, "the two aborted records stay where they were")
+	l.RequireSame(ctx, l.ReadAddr(b), l.ReadAddr(a), topic, 0)
+	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
+	require.Len(t, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadUncommitted), len(want)+2, "the two aborted records stay where they were")
 
 	// Once more: readers of the native span behind the dead transactions get on.
-	l.WaitPosition(ctx, topic, 0, end(ctx, t, l.Look(a), topic))
+	l.WaitPosition(ctx, topic, 0, end(ctx, t, l.ReadAddr(a), topic))
 	p = failOver(ctx, t, l, e2e.Standby, topic)
-	require.Equal(t, end(ctx, t, l.Look(a), topic), p.LMO)
+	require.Equal(t, end(ctx, t, l.ReadAddr(a), topic), p.LMO)
 	commit(ctx, t, manual(t, l.Front(), kgo.TransactionalID("app-b")), topic, "b1")
 	want = append(want, "b1")
 	require.NoError(t, content.WaitDecided(ctx, l.Front(), topic, 0))
-	require.Equal(t, want, values(ctx, t, l.Look(b), topic, oracle.ReadCommitted))
+	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
 }
 
 // openTxn writes a record in a transaction that stays open.

@@ -163,26 +163,26 @@ func TestTransactionsAtAFailover(t *testing.T) {
 	require.NoError(t, err)
 	writeBulk(ctx, t, a.Bootstrap(), hanging, bulk)
 	waitSpooled(ctx, t, b.Bootstrap(), hanging, 1+bulk)
-	require.Empty(t, readCommitted(ctx, t, l.Copy(), hanging), "T4")
+	require.Empty(t, readCommitted(ctx, t, l.CopyAddr(), hanging), "T4")
 	l.Restart()
 
 	// failOver writes at the brokers of one cluster until the other has taken over, and judges what that keeps.
 	failOver := func(name string, from, to *testkafka.Cluster, cutOff func()) {
 		var producers []func()
-		left := l.Look(from)
+		left := l.ReadAddr(from)
 		began, shown := map[string]int64{}, map[string][]oracle.Rec{}
 		for topic, load := range loads {
 			began[topic] = end(ctx, t, left, topic)
 			producers = append(producers, load.start(ctx, t, from.Bootstrap(), topic, name))
 		}
 		for topic, load := range loads {
-			for end(ctx, t, l.Look(to), topic) < began[topic]+int64(3*txnRecords*load.producers) {
+			for end(ctx, t, l.ReadAddr(to), topic) < began[topic]+int64(3*txnRecords*load.producers) {
 				time.Sleep(100 * time.Millisecond)
 			}
 		}
 		cutOff()
 		for topic := range loads {
-			shown[topic] = readCommitted(ctx, t, l.Look(to), topic)
+			shown[topic] = readCommitted(ctx, t, l.ReadAddr(to), topic)
 		}
 		l.FailOver(ctx, name)
 		for _, end := range producers {
@@ -209,7 +209,7 @@ func TestTransactionsAtAFailover(t *testing.T) {
 			l.WaitState(ctx, topic, 1, "MIRRORING")
 		}
 		for topic := range loads {
-			l.Same(ctx, l.Look(old), l.Front(), topic, 0) // T5
+			l.RequireSame(ctx, l.ReadAddr(old), l.Front(), topic, 0) // T5
 		}
 		require.NotContains(t, l.Log(), "ULE_RECOVERY")
 	}
@@ -222,7 +222,7 @@ func TestTransactionsAtAFailover(t *testing.T) {
 	link.OnRequest(nil)
 	l.Restart()
 	failBack(a)
-	require.Len(t, readCommitted(ctx, t, l.Look(a), hanging), bulk)
+	require.Len(t, readCommitted(ctx, t, l.ReadAddr(a), hanging), bulk)
 	require.EqualValues(t, 1+bulk+1, end(ctx, t, a.Bootstrap(), hanging), "R7: one abort marker, and nothing is copied back")
 
 	failOver(e2e.Primary, b, a, func() {})
@@ -262,13 +262,13 @@ func TestStreamsOverAFailover(t *testing.T) {
 			input.Produce(ctx, &kgo.Record{Topic: in, Partition: p, Value: []byte(strconv.Itoa(n))}, nil)
 			n++
 		}
-		if end(ctx, t, l.Copy(), out) > int64(n/2) {
+		if end(ctx, t, l.CopyAddr(), out) > int64(n/2) {
 			flowing++
 		}
 	}
 	require.NoError(t, src.Kill(1))
 	require.NoError(t, app.Kill())
-	shown := readCommitted(ctx, t, l.Copy(), out)
+	shown := readCommitted(ctx, t, l.CopyAddr(), out)
 	stopped := failOver(ctx, t, l, e2e.Standby, out)
 	kept := readCommitted(ctx, t, l.Front(), out)
 	require.Empty(t, oracle.Diff(shown, kept[:min(len(kept), len(shown))]))
@@ -317,7 +317,7 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 	writeBulk(ctx, t, src.Bootstrap(), topic, bulk)
 	waitSpooled(ctx, t, dst.Bootstrap(), topic, 1+bulk)
 	require.NoError(t, src.Kill(1))
-	l.RestartShut()
+	l.RestartUnready()
 	elect(ctx, t, dst, topic)
 	began := time.Now()
 	l.FailOver(ctx, e2e.Standby)

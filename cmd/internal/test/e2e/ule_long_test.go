@@ -149,7 +149,7 @@ func TestUncleanElection(t *testing.T) {
 				return string(rec.Value) == "c7" // the last one of all
 			}
 			res, err := r.Read(ctx, clients.Read{
-				Bootstrap: l.Copy(),
+				Bootstrap: l.CopyAddr(),
 				Topic:     uleTopic,
 				Follow:    true,
 				Reset:     "earliest",
@@ -168,7 +168,7 @@ func TestUncleanElection(t *testing.T) {
 		}
 	}
 	lose(ctx, t, src)
-	l.WaitCut(ctx, uleTopic, 1)
+	l.WaitTruncated(ctx, uleTopic, 1)
 	now := l.CompareRaw(ctx, uleTopic, 0)
 	require.Len(t, now, 8)
 	require.Contains(t, l.Log(), "ULE_RECOVERY")
@@ -178,7 +178,7 @@ func TestUncleanElection(t *testing.T) {
 	epoch := old[9].LeaderEpoch
 	for _, r := range clients.Readers() {
 		res, err := r.Read(ctx, clients.Read{
-			Bootstrap: l.Copy(),
+			Bootstrap: l.CopyAddr(),
 			Topic:     uleTopic,
 			From:      "offset:10",
 			Epoch:     &epoch,
@@ -227,7 +227,7 @@ func TestUncleanElectionOff(t *testing.T) {
 	backoff.Sleep(ctx, 3*time.Second)
 	l.WaitState(ctx, uleTopic, 1, "FAILED")
 	require.NotContains(t, l.Log(), "ULE_RECOVERY", "not tried again by itself")
-	have, err := oracle.Dump(ctx, l.Copy(), uleTopic, 0, oracle.ReadCommitted)
+	have, err := oracle.Dump(ctx, l.CopyAddr(), uleTopic, 0, oracle.ReadCommitted)
 	require.NoError(t, err)
 	require.Empty(t, oracle.Diff(old, have), "what is mirrored stays readable")
 	l.Restart()
@@ -235,7 +235,7 @@ func TestUncleanElectionOff(t *testing.T) {
 
 	l.Verb(ctx, nil, "set", "--mirror", "dc1", "--topic", uleTopic, "--unclean-leader-election", "true")
 	l.Verb(ctx, nil, "recover", "--topic", uleTopic)
-	l.WaitCut(ctx, uleTopic, 1)
+	l.WaitTruncated(ctx, uleTopic, 1)
 	require.Len(t, l.CompareRaw(ctx, uleTopic, 0), 8)
 	l.WaitState(ctx, uleTopic, 1, "MIRRORING")
 }

@@ -152,9 +152,9 @@ func (u *upgrade) sideBySide(ctx context.Context) {
 	both.WaitSpread(ctx, upBusy, upBusyPartitions)
 	for i, leaves := range both {
 		ends := both[1-i].WatchEnds(upBusy)
-		ends.Moved(ctx, time.Now())
+		ends.WaitCopied(ctx, time.Now())
 		leaves.Stop()
-		ends.Moved(ctx, time.Now())
+		ends.WaitCopied(ctx, time.Now())
 		leaves.Launch()
 		both.WaitSpread(ctx, upBusy, upBusyPartitions)
 	}

@@ -5,7 +5,7 @@ import (
 	"os/exec"
 )
 
-// VerbCmd returns a verb of the command line that is not started yet, for tests that interrupt it or read its errors.
+// VerbCmd returns a lockstep command that is not started yet, for tests that interrupt the command or read its standard error.
 func (l *Lockstep) VerbCmd(ctx context.Context, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, l.binary(), append(args, "--config", l.conf)...)
 }

@@ -9,13 +9,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/verify"
 )
 
-// Verify is `lockstep verify` of topics (none: all that are not internal), in this process: all that the source has must be here, and
-// nothing else.
+// Verify runs the comparison of `lockstep verify` in the test's process. The test fails unless the destination has exactly the source's
+// records. If no topics are given, Verify compares all topics that are not internal.
 func (l *Lockstep) Verify(ctx context.Context, topics ...string) verify.Report {
 	l.t.Helper()
 	r, err := verify.Run(ctx, verify.Options{
 		Source:      []kgo.Opt{kgo.SeedBrokers(strings.Split(l.setup.Source.Bootstrap(), ",")...)},
-		Destination: []kgo.Opt{kgo.SeedBrokers(l.Copy())},
+		Destination: []kgo.Opt{kgo.SeedBrokers(l.CopyAddr())},
 		Topics:      topics,
 		CaughtUp:    true,
 	})

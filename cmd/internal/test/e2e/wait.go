@@ -8,13 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
-// wait fails the test unless check returns nil in time, and before the process ends.
+// wait calls check until it returns nil. The test fails if waitLimit passes or the instance's process ends first.
 func (l *Lockstep) wait(ctx context.Context, check func(context.Context) error) {
 	l.t.Helper()
-	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: patience}.For(ctx, l.whileAlive(check)))
+	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: waitLimit}.For(ctx, l.whileAlive(check)))
 }
 
-// whileAlive makes a check hopeless once the process has ended.
+// whileAlive wraps check, so that polling gives up at the first error after the instance's process has ended.
 func (l *Lockstep) whileAlive(check func(context.Context) error) func(context.Context) error {
 	p := l.proc
 	return func(ctx context.Context) error {
@@ -26,7 +26,7 @@ func (l *Lockstep) whileAlive(check func(context.Context) error) func(context.Co
 	}
 }
 
-// must fails the test with the end of the log if there is an error.
+// must fails the test if err is not nil, and prints the last lines of the instance's log.
 func (l *Lockstep) must(err error) {
 	l.t.Helper()
 	if err != nil {

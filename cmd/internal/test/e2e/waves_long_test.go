@@ -118,8 +118,8 @@ func TestW30AForgottenWriterOnKafka(t *testing.T) {
 	s := newEstateSite(ctx, t, "a", "b")
 	s.configure(estate.Mirror{Name: "a", Keys: "topics: {include: [a]}"}, estate.Mirror{Name: "b", Keys: "topics: {include: [b]}"})
 	s.Launch()
-	c := &estate.Crowd{Pace: 5 * time.Millisecond, Options: func(string) []kgo.Opt { return s.way(s.front(1)) }}
-	c.Start(ctx, estate.App{ID: "forgotten", Writes: []string{"a"}, Stray: true})
+	c := &estate.Workload{Pace: 5 * time.Millisecond, Options: func(string) []kgo.Opt { return s.way(s.front(1)) }}
+	c.Start(ctx, estate.App{ID: "forgotten", Writes: []string{"a"}, WrongCluster: true})
 	defer c.End()
 	grows := func(what string, count func() int) {
 		was := count()

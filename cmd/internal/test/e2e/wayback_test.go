@@ -28,7 +28,7 @@ func twoSites(ctx context.Context, t *testing.T, include string, topics ...strin
 		require.NoError(t, content.CreateTopic(ctx, a.Cluster.Bootstrap(), topic, 1, kept()))
 	}
 	b.AddFront("dc1")
-	b.Mirrors("dc1", a.Cluster.Bootstrap(), []string{include})
+	b.AddMirror("dc1", a.Cluster.Bootstrap(), []string{include})
 	peer, code := b.CLI(ctx, "peer", "--mirror", "dc1", "--address", a.Bootstrap())
 	require.Zero(t, code)
 	a.WriteConfig()
@@ -79,6 +79,6 @@ func TestWayBackAfterAnOutage(t *testing.T) {
 	require.Zero(t, code)
 	require.Contains(t, out, "1 offset that the source does not have was cut")
 	b.Switch(ctx, "--back")
-	require.Len(t, b.Same(ctx, b.Bootstrap(), a.Bootstrap(), old, 0), 2)
-	require.Len(t, b.Same(ctx, b.Bootstrap(), a.Bootstrap(), fresh, 0), 1)
+	require.Len(t, b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), old, 0), 2)
+	require.Len(t, b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), fresh, 0), 1)
 }

@@ -1,7 +1,8 @@
-// Package estate runs applications that read and write each other's topics, while they are moved in waves. It then holds all
-// that they were told against what can be read.
+// Package estate runs applications that read and write each other's topics, while Lockstep moves them to another cluster in waves. It then
+// compares the records that were acknowledged and consumed with the records in the topics.
 //
-// apps.go has the applications, which work on any cluster. site.go puts Lockstep and two clusters into a world.
+// apps.go has the applications, which work on any cluster. site.go sets up Lockstep and two clusters on a simulated network (package
+// world).
 package estate
 
 import (
@@ -22,41 +23,43 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// App is one application. Its id also names its group and its transactional id.
+// App describes one test application by its id and the topics that it reads and writes. The id is also its group id and its transactional
+// id.
 //
-// One that reads nothing is an idempotent producer, and one that writes nothing is a consumer. Any other writes each record
-// that it reads to all its topics, exactly once, unless the record has passed through it before.
+// An App that reads no topics is an idempotent producer, and an App that writes no topics is a consumer. Any other App copies each record
+// that it reads to all its output topics, exactly once, unless the record has passed through this App before.
 type App struct {
 	ID            string
 	Reads, Writes []string
-	// Stray says that it is on the wrong side, so its writes may be refused.
-	Stray bool
-	// Shares says that a consumer's group is a share group.
+	// WrongCluster is true if the application is not on the cluster that accepts writes to its topics, so its writes may be refused.
+	WrongCluster bool
+	// Shares is true if the consumer's group is a share group.
 	Shares bool
 }
 
-// Crowd is the running applications.
-type Crowd struct {
-	// Options returns the way to the cluster for an application.
+// Workload is a set of running test applications: producers, consumers and transactional processors. It remembers which records were
+// acknowledged and consumed, so that a test can check afterwards that no record was lost or duplicated.
+type Workload struct {
+	// Options returns the client options with which an application connects to the cluster.
 	Options func(id string) []kgo.Opt
-	Pace    time.Duration // between two records of a producer
-	Resting atomic.Bool   // while it is set, the producers write nothing
+	Pace    time.Duration // the pause between two records of a producer
+	Paused  atomic.Bool   // while it is set, the producers write nothing
 
 	apps                 []App
 	producers, consumers sync.WaitGroup
-	quiet, end           context.CancelFunc
-	stops                map[string]func() (start func()) // by transactional application
+	stopProducers, end   context.CancelFunc
+	stops                map[string]func() (start func()) // by id, a function that stops a transactional application
 
 	mu               sync.Mutex
-	acked            map[string][]string        // values, by topic
-	refused, repeats map[string]int             // by application
-	got              map[string]map[string]bool // by consumer: topic/value
+	acked            map[string][]string        // the values of the acknowledged records, by topic
+	refused, repeats map[string]int             // numbers of records, by application id
+	got              map[string]map[string]bool // the record values that each consumer has received, by application id
 	waited           map[string]time.Duration
 	faults           []error
 }
 
-// Start runs applications until [Crowd.End]. It must be called once.
-func (c *Crowd) Start(ctx context.Context, apps ...App) {
+// Start runs applications until [Workload.End] is called. Start must be called exactly once.
+func (c *Workload) Start(ctx context.Context, apps ...App) {
 	c.apps = apps
 	c.acked = map[string][]string{}
 	c.refused = map[string]int{}
@@ -65,7 +68,7 @@ func (c *Crowd) Start(ctx context.Context, apps ...App) {
 	c.repeats, c.stops = map[string]int{}, map[string]func() func(){}
 	ctx, c.end = context.WithCancel(ctx)
 	var producing context.Context
-	producing, c.quiet = context.WithCancel(ctx)
+	producing, c.stopProducers = context.WithCancel(ctx)
 	for _, a := range apps {
 		switch {
 		case len(a.Reads) == 0:
@@ -78,7 +81,7 @@ func (c *Crowd) Start(ctx context.Context, apps ...App) {
 	}
 }
 
-func (c *Crowd) startTransformer(ctx context.Context, a App) {
+func (c *Workload) startTransformer(ctx context.Context, a App) {
 	running, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
 	c.consumers.Go(func() { defer close(done); c.transform(running, a) })
@@ -89,8 +92,8 @@ func (c *Crowd) startTransformer(ctx context.Context, a App) {
 	}
 }
 
-// Restart ends the transactional applications among ids, and starts them again when between has returned.
-func (c *Crowd) Restart(ids []string, between func()) {
+// Restart stops the transactional applications among ids, calls between, and then starts those applications again.
+func (c *Workload) Restart(ids []string, between func()) {
 	for _, id := range ids {
 		if stop := c.stops[id]; stop != nil {
 			defer stop()()
@@ -100,49 +103,49 @@ func (c *Crowd) Restart(ids []string, between func()) {
 }
 
 // End ends all applications.
-func (c *Crowd) End() {
+func (c *Workload) End() {
 	c.end()
 	c.producers.Wait()
 	c.consumers.Wait()
 }
 
-func (c *Crowd) with(f func()) {
+func (c *Workload) locked(f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f()
 }
 
-func (c *Crowd) fail(ctx context.Context, a App, err error) {
+func (c *Workload) fail(ctx context.Context, a App, err error) {
 	if ctx.Err() == nil {
-		c.with(func() { c.faults = append(c.faults, fmt.Errorf("%s: %w", a.ID, err)) })
+		c.locked(func() { c.faults = append(c.faults, fmt.Errorf("%s: %w", a.ID, err)) })
 	}
 }
 
-// Refused returns how many records of a stray producer were refused.
-func (c *Crowd) Refused(id string) (n int) {
-	c.with(func() { n = c.refused[id] })
+// Refused returns how many records were refused for a producer that has WrongCluster set.
+func (c *Workload) Refused(id string) (n int) {
+	c.locked(func() { n = c.refused[id] })
 	return n
 }
 
-// Repeats returns how many records a consumer has got again.
-func (c *Crowd) Repeats(id string) (n int) {
-	c.with(func() { n = c.repeats[id] })
+// Repeats returns how many times a consumer has received a record that it already had.
+func (c *Workload) Repeats(id string) (n int) {
+	c.locked(func() { n = c.repeats[id] })
 	return n
 }
 
 // Acknowledged returns how many records the producers have written to a topic.
-func (c *Crowd) Acknowledged(topic string) (n int) {
-	c.with(func() { n = len(c.acked[topic]) })
+func (c *Workload) Acknowledged(topic string) (n int) {
+	c.locked(func() { n = len(c.acked[topic]) })
 	return n
 }
 
-// Waited returns a producer's longest wait for an answer since the last call.
-func (c *Crowd) Waited(id string) (d time.Duration) {
-	c.with(func() { d, c.waited[id] = c.waited[id], 0 })
+// Waited returns a producer's longest wait for an acknowledgement since the last call of Waited.
+func (c *Workload) Waited(id string) (d time.Duration) {
+	c.locked(func() { d, c.waited[id] = c.waited[id], 0 })
 	return d
 }
 
-func (c *Crowd) options(a App) []kgo.Opt {
+func (c *Workload) options(a App) []kgo.Opt {
 	opts := append(c.Options(a.ID), kgo.ClientID(a.ID), kgo.DisableClientMetrics(),
 		kgo.ProducerLinger(0), kgo.MetadataMinAge(time.Second), kgo.UnknownTopicRetries(-1))
 	if len(a.Reads) == 0 {
@@ -156,7 +159,7 @@ func (c *Crowd) options(a App) []kgo.Opt {
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 }
 
-func (c *Crowd) produce(ctx, producing context.Context, a App) {
+func (c *Workload) produce(ctx, producing context.Context, a App) {
 	cl, err := kgo.NewClient(c.options(a)...)
 	if err != nil {
 		c.fail(ctx, a, err)
@@ -164,7 +167,7 @@ func (c *Crowd) produce(ctx, producing context.Context, a App) {
 	}
 	defer cl.Close()
 	for n := 0; backoff.Sleep(producing, c.Pace); n++ {
-		if c.Resting.Load() {
+		if c.Paused.Load() {
 			continue
 		}
 		for _, topic := range a.Writes {
@@ -176,22 +179,22 @@ func (c *Crowd) produce(ctx, producing context.Context, a App) {
 			}, func(r *kgo.Record, err error) {
 				switch {
 				case err == nil:
-					c.with(func() {
+					c.locked(func() {
 						c.acked[topic], c.waited[a.ID] = append(c.acked[topic], string(r.Value)), max(c.waited[a.ID], time.Since(sent))
 					})
-				case a.Stray && errors.Is(err, kerr.PolicyViolation):
-					c.with(func() { c.refused[a.ID]++ })
+				case a.WrongCluster && errors.Is(err, kerr.PolicyViolation):
+					c.locked(func() { c.refused[a.ID]++ })
 				default:
 					c.fail(ctx, a, err)
 				}
 			})
 		}
 	}
-	_ = cl.Flush(ctx) // the end of ctx is a fault of its own
+	_ = cl.Flush(ctx) // Flush fails only when ctx ends, which is a fault in itself.
 }
 
-// judge takes any cut, reset or refusal for a fault.
-func (c *Crowd) judge(ctx context.Context, a App, fetches kgo.Fetches) {
+// checkFetchErrors stores a fault for each error of a poll that reports a truncation, an offset reset or a refused request.
+func (c *Workload) checkFetchErrors(ctx context.Context, a App, fetches kgo.Fetches) {
 	for _, e := range fetches.Errors() {
 		if isFault(e.Err) {
 			c.fail(ctx, a, fmt.Errorf("%s-%d: %w", e.Topic, e.Partition, e.Err))
@@ -199,24 +202,24 @@ func (c *Crowd) judge(ctx context.Context, a App, fetches kgo.Fetches) {
 	}
 }
 
-// isFault reports whether an error of a poll is one that no consumer should ever get.
+// isFault reports whether a poll's error is an error that no consumer should ever get.
 func isFault(err error) bool {
-	_, cut := errors.AsType[*kgo.ErrDataLoss](err)
+	_, truncated := errors.AsType[*kgo.ErrDataLoss](err)
 	_, rejoins := errors.AsType[*kgo.ErrGroupSession](err)
 	refused, ok := errors.AsType[*kerr.Error](err)
 	switch {
-	case cut:
+	case truncated:
 		return true // The log was truncated below the consumer's position.
 	case !ok || refused.Retriable:
 		return false // No broker has refused the request for good.
 	case rejoins:
-		return errors.Is(refused, kerr.GroupAuthorizationFailed) // The consumer joins its group again, which mends all else.
+		return errors.Is(refused, kerr.GroupAuthorizationFailed) // The consumer rejoins its group, which resolves every other error.
 	}
 	return true
 }
 
-// rewind lets a share group begin at the start of its topics, and read only what is committed.
-func (c *Crowd) rewind(ctx context.Context, a App) error {
+// configureShareGroup makes a share group begin at the start of its topics, and read only committed records.
+func (c *Workload) configureShareGroup(ctx context.Context, a App) error {
 	cl, err := kgo.NewClient(c.options(App{ID: a.ID})...)
 	if err != nil {
 		return err
@@ -235,11 +238,11 @@ func (c *Crowd) rewind(ctx context.Context, a App) error {
 	return kerr.ErrorForCode(r.Resources[0].ErrorCode)
 }
 
-func (c *Crowd) consume(ctx context.Context, a App) {
+func (c *Workload) consume(ctx context.Context, a App) {
 	opts := c.options(a)
 	if !a.Shares {
 		opts = append(opts, kgo.AutoCommitInterval(time.Second))
-	} else if err := c.rewind(ctx, a); err != nil {
+	} else if err := c.configureShareGroup(ctx, a); err != nil {
 		c.fail(ctx, a, err)
 	}
 	cl, err := kgo.NewClient(opts...)
@@ -249,11 +252,11 @@ func (c *Crowd) consume(ctx context.Context, a App) {
 	}
 	defer cl.Close()
 	got := map[string]bool{}
-	c.with(func() { c.got[a.ID] = got })
+	c.locked(func() { c.got[a.ID] = got })
 	for backoff.Sleep(ctx, c.Pace) {
 		fetches := cl.PollFetches(ctx)
-		c.judge(ctx, a, fetches)
-		c.with(func() {
+		c.checkFetchErrors(ctx, a, fetches)
+		c.locked(func() {
 			for r := range fetches.RecordsAll() {
 				if got[string(r.Value)] {
 					c.repeats[a.ID]++
@@ -264,8 +267,8 @@ func (c *Crowd) consume(ctx context.Context, a App) {
 	}
 }
 
-// passOn returns the values that an application makes of one, by topic.
-func (a App) passOn(value string) map[string]string {
+// outputsFor returns the values that the application writes when it reads value, by output topic.
+func (a App) outputsFor(value string) map[string]string {
 	out := map[string]string{}
 	for _, topic := range a.Writes {
 		if !strings.Contains(value, "/"+a.ID+">") {
@@ -275,26 +278,26 @@ func (a App) passOn(value string) map[string]string {
 	return out
 }
 
-func (c *Crowd) transform(ctx context.Context, a App) {
-	for again := c.session(ctx, a, false); again && ctx.Err() == nil; {
-		again = c.session(ctx, a, true)
+func (c *Workload) transform(ctx context.Context, a App) {
+	for again := c.runSession(ctx, a, false); again && ctx.Err() == nil; {
+		again = c.runSession(ctx, a, true)
 	}
 }
 
-// session runs one client of a transforming application, and reports whether another must follow it.
-func (c *Crowd) session(ctx context.Context, a App, succeeds bool) (again bool) {
+// runSession runs one client of a transactional application, and reports whether a new client must replace it.
+func (c *Workload) runSession(ctx context.Context, a App, isSuccessor bool) (again bool) {
 	s, err := kgo.NewGroupTransactSession(append(c.options(a), kgo.TransactionalID(a.ID), kgo.TransactionTimeout(time.Minute))...)
 	if err != nil {
 		c.fail(ctx, a, err)
 		return false
 	}
 	defer s.Close()
-	if succeeds { // this ends the predecessor's transaction, whose offsets keep the group waiting
-		_, _, _ = s.Client().ProducerID(ctx) // Begin asks again
+	if isSuccessor { // Getting a producer id ends the previous client's transaction, whose pending offsets would block the group.
+		_, _, _ = s.Client().ProducerID(ctx) // If this fails, Begin requests the id again.
 	}
 	for backoff.Sleep(ctx, 2*c.Pace) {
 		fetches := s.PollFetches(ctx)
-		c.judge(ctx, a, fetches)
+		c.checkFetchErrors(ctx, a, fetches)
 		if fetches.NumRecords() == 0 {
 			continue
 		}
@@ -304,34 +307,36 @@ func (c *Crowd) session(ctx context.Context, a App, succeeds bool) (again bool) 
 		}
 		var records []*kgo.Record
 		for in := range fetches.RecordsAll() {
-			for topic, value := range a.passOn(string(in.Value)) {
+			for topic, value := range a.outputsFor(string(in.Value)) {
 				records = append(records, &kgo.Record{Topic: topic, Key: in.Key, Value: []byte(value)})
 			}
 		}
 		failed := s.ProduceSync(ctx, records...).FirstErr()
-		// After an EndTxn without an answer, the transaction stays open in the client, and only the group knows its outcome.
-		if _, err := s.End(ctx, kgo.TransactionEndTry(failed == nil)); err != nil && !isAnswer(err) {
+		// If EndTxn gets no response, the client still treats the transaction as open. Only the group's committed offsets show the outcome,
+		// so a new client must take over.
+		if _, err := s.End(ctx, kgo.TransactionEndTry(failed == nil)); err != nil && !isFinalBrokerError(err) {
 			return true
 		}
 	}
 	return false
 }
 
-// isAnswer reports whether an error is a broker's last word. The client has aborted then, and the next Begin tells the rest.
-func isAnswer(err error) bool {
+// isFinalBrokerError reports whether err is a broker's error that is not retriable. After such an error the client has aborted its
+// transaction, and the next Begin fails if the client can't continue.
+func isFinalBrokerError(err error) bool {
 	e, ok := errors.AsType[*kerr.Error](err)
 	return ok && !e.Retriable
 }
 
-// expected returns the values that each topic must hold once.
-func (c *Crowd) expected() map[string][]string {
+// expected returns, for each topic, the values that the topic must contain exactly once.
+func (c *Workload) expected() map[string][]string {
 	all := map[string][]string{}
 	var put func(topic, value string)
 	put = func(topic, value string) {
 		all[topic] = append(all[topic], value)
 		for _, a := range c.apps {
 			if slices.Contains(a.Reads, topic) {
-				for to, next := range a.passOn(value) {
+				for to, next := range a.outputsFor(value) {
 					put(to, next)
 				}
 			}
@@ -345,11 +350,12 @@ func (c *Crowd) expected() map[string][]string {
 	return all
 }
 
-// Audit ends the producers. It waits until each topic holds exactly what follows from their acknowledged records, and each
-// consumer has got all of that. The auditor reads through opts.
-func (c *Crowd) Audit(ctx context.Context, opts ...kgo.Opt) error {
+// Audit stops the producers, and waits until two conditions are met. Each topic must contain exactly the acknowledged records and the
+// records that applications derive from them. Each consumer must have received all records of its topics. Audit reads the topics with a
+// client that it creates from opts.
+func (c *Workload) Audit(ctx context.Context, opts ...kgo.Opt) error {
 	defer context.AfterFunc(ctx, c.end)()
-	c.quiet()
+	c.stopProducers()
 	c.producers.Wait()
 	want := c.expected()
 	if len(want) == 0 {
@@ -361,52 +367,53 @@ func (c *Crowd) Audit(ctx context.Context, opts ...kgo.Opt) error {
 		return err
 	}
 	defer cl.Close()
-	// Once all is there, one more poll looks for repeats.
-	for have, whole := map[string]int{}, false; ; {
+	// Once all records have been read, one more poll checks for duplicates.
+	for have, complete := map[string]int{}, false; ; {
 		poll, cancel := context.WithTimeout(ctx, time.Second)
 		fetches := cl.PollFetches(poll)
 		cancel()
 		fetches.EachRecord(func(r *kgo.Record) { have[string(r.Value)]++ })
-		lacks, wrong := c.compare(want, have)
+		missing, wrong := c.compare(want, have)
 		switch {
 		case wrong != nil || ctx.Err() != nil:
-			return errors.Join(wrong, c.failed(), lacks)
+			return errors.Join(wrong, c.failed(), missing)
 		case c.failed() != nil && fetches.NumRecords() == 0:
-			// An application has failed. That is reported only when all is read, because until then records only seem to lack.
-			return errors.Join(wrong, c.failed(), lacks)
-		case whole && lacks == nil && fetches.NumRecords() == 0:
+			// An application has failed. The failure is reported only when all records are read, because unread records would be reported
+			// as missing.
+			return errors.Join(wrong, c.failed(), missing)
+		case complete && missing == nil && fetches.NumRecords() == 0:
 			return nil
 		}
-		whole = lacks == nil
+		complete = missing == nil
 	}
 }
 
-func (c *Crowd) failed() (err error) {
-	c.with(func() { err = errors.Join(c.faults[:min(len(c.faults), 5)]...) })
+func (c *Workload) failed() (err error) {
+	c.locked(func() { err = errors.Join(c.faults[:min(len(c.faults), 5)]...) })
 	return err
 }
 
-func (c *Crowd) compare(want map[string][]string, have map[string]int) (lacks, wrong error) {
+func (c *Workload) compare(want map[string][]string, have map[string]int) (missing, wrong error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	unasked := maps.Clone(have)
+	unexpected := maps.Clone(have)
 	for topic, values := range want {
 		for _, value := range values {
-			delete(unasked, value)
+			delete(unexpected, value)
 			if have[value] > 1 {
 				return nil, fmt.Errorf("topic %s has %s %d times", topic, value, have[value])
 			} else if have[value] == 0 {
-				lacks = fmt.Errorf("topic %s lacks %s", topic, value)
+				missing = fmt.Errorf("topic %s lacks %s", topic, value)
 			}
 			for _, a := range c.apps {
-				if lacks == nil && len(a.Writes) == 0 && slices.Contains(a.Reads, topic) && !c.got[a.ID][value] {
-					lacks = fmt.Errorf("%s has not got %s", a.ID, value)
+				if missing == nil && len(a.Writes) == 0 && slices.Contains(a.Reads, topic) && !c.got[a.ID][value] {
+					missing = fmt.Errorf("%s has not got %s", a.ID, value)
 				}
 			}
 		}
 	}
-	for value := range unasked {
-		return lacks, fmt.Errorf("%s was never acknowledged", value)
+	for value := range unexpected {
+		return missing, fmt.Errorf("%s was never acknowledged", value)
 	}
-	return lacks, nil
+	return missing, nil
 }

@@ -18,55 +18,60 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// whole is the name of the one mirror of a random estate.
-const whole = "dc1"
+// mainMirror is the name of the only mirror in a random history.
+const mainMirror = "dc1"
 
-// history is one random estate on its way to the destination.
+// history is the state of one random test run, in which generated applications move to the destination in waves. It holds the installation,
+// the applications, the waves, and which waves have moved.
 type history struct {
-	*Site
+	*Deployment
 	rnd    *rand.Rand
 	apps   []App
 	topics []string
-	keys   string // further ones of the mirror
+	keys   string // further keys of the mirror's configuration
 	waves  []waves.Wave
 	moved  map[string]bool
 }
 
-// play moves the estate that a seed stands for, and audits it. For an even seed, Lockstep proposes the waves. For an odd one
-// they are random, and so is their order: each switch must then be refused exactly if it would break an application.
-// Meanwhile leaders move and instances are killed, and some waves go back if anything mirrors back. With zero_loss, a site may be
-// lost before the rest moves.
+// play generates applications from a seed, moves them to the destination, and audits their records.
+//
+// For an even seed, Lockstep proposes the waves. For an odd seed, the waves and their order are random, and each switch must be refused
+// exactly if it would break an application.
+//
+// Meanwhile partition leaders move and instances are killed. Some waves move back, if the installation mirrors in both directions. With
+// zero_loss, a site may be lost before the remaining applications move.
 func play(w *world.World, seed uint64) {
 	h := &history{rnd: rand.New(rand.NewPCG(seed, 0)), moved: map[string]bool{}}
-	h.invent()
+	h.generateApps()
 	shape := []world.Shape{world.Alone, world.WithPeer, world.TwoSites, world.TwoSites}[h.rnd.IntN(4)]
 	if shape == world.TwoSites && h.rnd.IntN(3) > 0 {
 		h.keys = Protected
 	}
 	w.Logf("seed %d, %s%s: %+v", seed, shape, h.keys, h.apps)
-	h.Site = Start(w, Options{Shape: shape, Topics: h.topics, Mirrors: []Mirror{{Name: whole, Keys: WithWaves() + h.keys}}})
-	c := h.Crowd(func(string) string { return whole }, h.apps...)
-	h.ComesTo("switch --mirror "+whole+" --check", 0, "Ready to switch: yes")
+	h.Deployment = Start(w, Options{Shape: shape, Topics: h.topics, Mirrors: []Mirror{{Name: mainMirror, Keys: WithWaves() + h.keys}}})
+	c := h.StartWorkload(func(string) string { return mainMirror }, h.apps...)
+	h.ExpectEventually("switch --mirror "+mainMirror+" --check", 0, "Ready to switch: yes")
 	if seed%2 == 0 {
-		h.asProposed()
+		h.moveProposedWaves()
 	} else {
-		h.atRandom(c)
+		h.moveRandomWaves(c)
 	}
 	if lost := h.rnd.IntN(3); h.keys != "" && lost < 2 {
 		h.Log(h.FailOver([]string{"old", "new"}[lost]))
 	} else {
-		h.move(whole)
+		h.move(mainMirror)
 	}
 	h.Audit(c)
 }
 
-// Protected are the keys that protect all topics and transactions.
+// Protected is the part of a mirror's configuration that makes zero_loss protect all topics and transactions.
 const Protected = ", zero_loss: {transactions: true}"
 
-// FailOver loses one of two sites once all is protected, and returns the report.
-func (s *Site) FailOver(lost string) string {
+// FailOver waits until zero_loss protects all topics and transactions, and takes down the site named lost. It then runs `switch --lost` to
+// the other site, and returns the switch's report.
+func (s *Deployment) FailOver(lost string) string {
 	s.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(time.Second) {
+	for end := time.Now().Add(waitLimit); ; time.Sleep(time.Second) {
 		var v verdict.Result
 		out, _ := s.Run("status --json")
 		require.NoError(s, json.NewDecoder(strings.NewReader(out)).Decode(&struct{ Verdict *verdict.Result }{&v}), out)
@@ -76,16 +81,17 @@ func (s *Site) FailOver(lost string) string {
 		require.True(s, time.Now().Before(end), out)
 	}
 	s.Lose(lost)
-	return s.Says("switch --lost --to "+map[string]string{"old": "new", "new": "old"}[lost], 0, "Switched")
+	return s.Expect("switch --lost --to "+map[string]string{"old": "new", "new": "old"}[lost], 0, "Switched")
 }
 
-// WithWaves returns the keys of a mirror of all topics.
+// WithWaves returns the configuration keys of a mirror that copies all topics and has the given waves.
 func WithWaves(waves ...string) string {
 	return fmt.Sprintf("topics: {include: ['.*']}, waves: [%s]", strings.Join(waves, ", "))
 }
 
-// invent makes a few applications. Each reader has an input that gets records, and some write to a shared topic or reply.
-func (h *history) invent() {
+// generateApps creates a few random applications. An application reads only topics that get records. Some applications also write to
+// another application's topic, which may be one of their own inputs.
+func (h *history) generateApps() {
 	pick := func() string { return h.topics[h.rnd.IntN(len(h.topics))] }
 	for i := range 3 + h.rnd.IntN(4) {
 		a := App{ID: fmt.Sprintf("app%c", 'A'+i)}
@@ -122,14 +128,14 @@ func (h *history) configure() {
 	time.Sleep(8 * time.Second)
 }
 
-func (h *history) asProposed() {
-	h.Says("waves --watch", 0, "are watching")
+func (h *history) moveProposedWaves() {
+	h.Expect("waves --watch", 0, "are watching")
 	time.Sleep(15 * time.Second)
 	var got switchover.Proposals
-	require.NoError(h, json.Unmarshal([]byte(h.Says("waves --json", 0, "")), &got))
+	require.NoError(h, json.Unmarshal([]byte(h.Expect("waves --json", 0, "")), &got))
 	proposed := got.Mirrors[0].Waves
 	require.NotEmpty(h, proposed)
-	// Each wave is cut out just before it moves.
+	// Each wave is added to the configuration just before it moves.
 	for _, p := range proposed[:max(len(proposed)-h.rnd.IntN(3), 1)] {
 		h.waves = append(h.waves, p.Wave())
 		h.configure()
@@ -141,7 +147,7 @@ func (h *history) asProposed() {
 	}
 }
 
-func (h *history) atRandom(c *Crowd) {
+func (h *history) moveRandomWaves(c *Workload) {
 	h.waves = make([]waves.Wave, 2+h.rnd.IntN(2))
 	for _, a := range h.apps {
 		w := &h.waves[h.rnd.IntN(len(h.waves))]
@@ -157,14 +163,14 @@ func (h *history) atRandom(c *Crowd) {
 		name := h.waves[h.rnd.IntN(len(h.waves))].Name
 		switch {
 		case h.moved[name] && h.Shape == world.Alone:
-		case h.works(name):
+		case h.canSwitch(name):
 			h.move(name)
 		default:
 			h.Logf("%s is refused", name)
-			h.ComesTo(h.line(name), 1, `Refused: client "app`)
+			h.ExpectEventually(h.switchCommand(name), 1, `Refused: client "app`)
 		}
 	}
-	// The manual asks for a restart of the transactional producers whose wave has been away.
+	// The manual requires a restart of the transactional producers whose wave has moved and then moved back.
 	var back []string
 	for _, w := range h.waves {
 		if moved, ever := h.moved[w.Name]; ever && !moved {
@@ -175,39 +181,39 @@ func (h *history) atRandom(c *Crowd) {
 	c.Restart(back, h.configure)
 }
 
-// works reports whether all applications could go on after a wave's switch.
-func (h *history) works(name string) bool {
+// canSwitch reports whether all applications could keep working if the named wave were switched.
+func (h *history) canSwitch(name string) bool {
 	moved := maps.Clone(h.moved)
 	moved[name] = !moved[name]
-	gone := func(has func(waves.Wave) bool) bool {
+	hasMoved := func(has func(waves.Wave) bool) bool {
 		i := slices.IndexFunc(h.waves, has)
 		return i >= 0 && moved[h.waves[i].Name]
 	}
 	for _, a := range h.apps {
-		here := gone(func(w waves.Wave) bool { return slices.Contains(w.IDs, a.ID) })
+		appMoved := hasMoved(func(w waves.Wave) bool { return slices.Contains(w.IDs, a.ID) })
 		for _, topic := range h.topics {
-			there := gone(func(w waves.Wave) bool { return slices.Contains(w.Topics, topic) })
+			topicMoved := hasMoved(func(w waves.Wave) bool { return slices.Contains(w.Topics, topic) })
 			switch {
-			case here == there:
+			case appMoved == topicMoved:
 				// The application and the topic are on the same cluster.
 			case slices.Contains(a.Writes, topic):
-				return false // It can't write to a topic on the other cluster.
-			case there && slices.Contains(a.Reads, topic):
-				return false // A reader may move ahead of its topic, and read the copy. But it can't stay behind.
+				return false // The application can't write to a topic on the other cluster.
+			case topicMoved && slices.Contains(a.Reads, topic):
+				return false // A consumer may move before its topic and read the copy, but it can't stay behind when its topic moves.
 			}
 		}
 	}
 	return true
 }
 
-func (h *history) line(name string) string {
+func (h *history) switchCommand(name string) string {
 	if h.moved[name] {
 		return "switch --back --mirror " + name
 	}
 	return "switch --mirror " + name
 }
 
-// move switches a wave to the other side, after some trouble.
+// move switches a wave to the other cluster. Before the switch, move may shuffle the partition leaders or kill an instance.
 func (h *history) move(name string) {
 	switch h.rnd.IntN(6) {
 	case 0:
@@ -222,8 +228,8 @@ func (h *history) move(name string) {
 		h.Serve(1)
 	}
 	time.Sleep(time.Duration(h.rnd.IntN(3000)) * time.Millisecond)
-	h.Log(h.line(name))
-	h.ComesTo(h.line(name), 0, "Switched")
+	h.Log(h.switchCommand(name))
+	h.ExpectEventually(h.switchCommand(name), 0, "Switched")
 	h.moved[name] = !h.moved[name]
 	time.Sleep(time.Duration(h.rnd.IntN(5000)) * time.Millisecond)
 }

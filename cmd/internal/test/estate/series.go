@@ -12,8 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
 
-// Series returns the random estates as histories of one step, such as ": estate 17". main runs a command line. ESTATE_COUNT,
-// ESTATE_SEED and ESTATE_HISTORY steer `make test-estates`, as their namesakes do in package sim.
+// Series returns the random runs of this package as a series of histories. Each history has a single step with a seed, such as ": estate
+// 17". main runs a lockstep command. ESTATE_COUNT, ESTATE_SEED and ESTATE_HISTORY control `make test-estates`, as the matching SIM_
+// variables do in package sim.
 func Series(main func(ctx context.Context, args []string, stdout, stderr io.Writer) int) plot.Series {
 	return plot.Series{
 		Prefix:   "ESTATE_",

@@ -21,8 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// createAt makes a source topic whose empty logs begin at an offset.
-func (s *site) createAt(ctx context.Context, topic string, partitions int32, start int64) {
+// createAt creates a topic on the source whose partitions are empty and begin at the offset start.
+func (s *migration) createAt(ctx context.Context, topic string, partitions int32, start int64) {
 	s.Helper()
 	require.NoError(s, content.CreateTopic(ctx, s.source, topic, partitions, nil))
 	cl := s.client(s.source)
@@ -34,8 +34,8 @@ func (s *site) createAt(ctx context.Context, topic string, partitions int32, sta
 	}
 }
 
-// openTransaction writes the numbers from first up to end in one transaction, which the result ends.
-func (s *site) openTransaction(ctx context.Context, at, topic string, first, end int) func(kgo.TransactionEndTry) {
+// openTransaction writes the numbers from first to end-1 in one transaction. The returned function commits or aborts the transaction.
+func (s *migration) openTransaction(ctx context.Context, at, topic string, first, end int) func(kgo.TransactionEndTry) {
 	s.Helper()
 	cl := s.client(at, kgo.TransactionalID(fmt.Sprint(topic, first)), kgo.TransactionTimeout(10*time.Minute))
 	require.NoError(s, cl.BeginTransaction())
@@ -52,20 +52,21 @@ func numbered(topic string, n int) *kgo.Record {
 	return &kgo.Record{Topic: topic, Key: []byte(strconv.Itoa(n)), Value: []byte(strconv.Itoa(n))}
 }
 
-// running is a client at work on a goroutine, and what it has written or read.
-type running struct {
+// backgroundClient is a producer or a consumer that a test runs on its own goroutine. It keeps the records that it has written or read, for
+// the test's checks.
+type backgroundClient struct {
 	stop func()
 	mu   sync.Mutex
 	recs []*kgo.Record
 }
 
-func (s *site) background(
+func (s *migration) startClient(
 	ctx context.Context,
 	cl *kgo.Client,
 	pause time.Duration,
 	round func(turn context.Context) []*kgo.Record,
-) *running {
-	r, done := &running{}, make(chan struct{})
+) *backgroundClient {
+	r, done := &backgroundClient{}, make(chan struct{})
 	turn, cancel := context.WithCancel(ctx)
 	go func() {
 		defer close(done)
@@ -81,14 +82,14 @@ func (s *site) background(
 	return r
 }
 
-func (r *running) records() []*kgo.Record {
+func (r *backgroundClient) records() []*kgo.Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.recs)
 }
 
-// goesOn waits until each client has handled further records.
-func (s *site) goesOn(ctx context.Context, clients ...*running) {
+// awaitProgress waits until each client has written or read at least three more records.
+func (s *migration) awaitProgress(ctx context.Context, clients ...*backgroundClient) {
 	s.Helper()
 	for _, r := range clients {
 		had := len(r.records())
@@ -96,18 +97,19 @@ func (s *site) goesOn(ctx context.Context, clients ...*running) {
 	}
 }
 
-// producing writes numbers from first on to partition 0. With transactions, it aborts every fourth.
-func (s *site) producing(ctx context.Context, at, topic string, first int, pause time.Duration, transactions bool) *running {
+// startProducer starts a producer that writes numbers to partition 0, beginning with first. If the producer uses transactions, it aborts
+// every fourth transaction.
+func (s *migration) startProducer(ctx context.Context, at, topic string, first int, pause time.Duration, transactions bool) *backgroundClient {
 	opts := []kgo.Opt{kgo.ClientID("writer")}
 	if transactions {
 		opts = append(opts, kgo.TransactionalID("writer-"+topic), kgo.TransactionTimeout(5*time.Minute))
 	}
 	cl, n := s.client(at, opts...), first-1
-	return s.background(ctx, cl, pause, func(context.Context) []*kgo.Record {
+	return s.startClient(ctx, cl, pause, func(context.Context) []*kgo.Record {
 		n++
 		r, commit := numbered(topic, n), !transactions || n%4 > 0
 		if transactions {
-			_ = cl.BeginTransaction() // the write fails if this has
+			_ = cl.BeginTransaction() // If this fails, the write fails too.
 		}
 		err := cl.ProduceSync(ctx, r).FirstErr()
 		if transactions && err == nil {
@@ -120,14 +122,14 @@ func (s *site) producing(ctx context.Context, at, topic string, first int, pause
 	})
 }
 
-// consuming is a group's member that commits after each poll, and fails the test if its offset is ever out of range.
-func (s *site) consuming(ctx context.Context, at, group string, topics ...string) *running {
+// startConsumer starts a group member that commits after each poll. The test fails if the member's offset is ever out of range.
+func (s *migration) startConsumer(ctx context.Context, at, group string, topics ...string) *backgroundClient {
 	cl := s.client(at, kgo.ClientID("reader"), kgo.ConsumerGroup(group),
 		kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset().AtStart()),
 		kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(),
 		kgo.Balancers(kgo.RoundRobinBalancer()), kgo.HeartbeatInterval(200*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond))
-	return s.background(ctx, cl, 20*time.Millisecond, func(turn context.Context) []*kgo.Record {
+	return s.startClient(ctx, cl, 20*time.Millisecond, func(turn context.Context) []*kgo.Record {
 		defer cl.AllowRebalance()
 		fetches := cl.PollFetches(turn)
 		if turn.Err() == nil {
@@ -147,8 +149,8 @@ func valuesOf(recs []oracle.Rec) (values []string) {
 	return values
 }
 
-// got returns the values that some clients have handled in partition 0 of a topic.
-func got(topic string, clients ...*running) (values []string) {
+// handledValues returns the values that the clients have written to or read from partition 0 of a topic.
+func handledValues(topic string, clients ...*backgroundClient) (values []string) {
 	for _, c := range clients {
 		for _, r := range c.records() {
 			if r.Topic == topic && r.Partition == 0 {
@@ -159,19 +161,21 @@ func got(topic string, clients ...*running) (values []string) {
 	return values
 }
 
-// readOnce waits until the readers together have each committed record of a topic whose writers have ended.
-func (s *site) readOnce(ctx context.Context, topic string, readers ...*running) {
+// requireReadOnce waits until the readers have reached the end of a topic, and checks that together they got each committed record exactly
+// once. The topic's producers must have stopped.
+func (s *migration) requireReadOnce(ctx context.Context, topic string, readers ...*backgroundClient) {
 	s.Helper()
 	require.NoError(s, content.WaitDecided(ctx, s.broker, topic, 0))
 	want := valuesOf(s.dump(ctx, s.broker, topic))
 	s.until(ctx, "the readers have reached the end of "+topic, func() bool {
-		return slices.Contains(got(topic, readers...), want[len(want)-1])
+		return slices.Contains(handledValues(topic, readers...), want[len(want)-1])
 	})
-	require.ElementsMatch(s, want, got(topic, readers...), topic)
+	require.ElementsMatch(s, want, handledValues(topic, readers...), topic)
 }
 
-// acknowledged checks that a writer through Lockstep was told the offsets at which Lockstep shows its records.
-func (s *site) acknowledged(ctx context.Context, topic string, writer *running) {
+// requireAckedOffsets checks a producer that wrote through Lockstep. Each record must have been acknowledged with the offset at which
+// consumers read it through Lockstep.
+func (s *migration) requireAckedOffsets(ctx context.Context, topic string, writer *backgroundClient) {
 	s.Helper()
 	shown := map[string]int64{}
 	for _, r := range s.dump(ctx, s.proxy, topic) {
@@ -182,7 +186,7 @@ func (s *site) acknowledged(ctx context.Context, topic string, writer *running) 
 	}
 }
 
-func (s *site) status(ctx context.Context) *verdict.Result {
+func (s *migration) status(ctx context.Context) *verdict.Result {
 	s.Helper()
 	code, body, err := s.l.Get(ctx, "/v1/verdict")
 	require.NoError(s, err)
@@ -192,8 +196,8 @@ func (s *site) status(ctx context.Context) *verdict.Result {
 	return &v
 }
 
-// trouble waits for a trouble of some kind whose cause matches.
-func (s *site) trouble(ctx context.Context, kind, cause string) {
+// awaitTrouble waits until the verdict lists a problem of the given kind whose cause matches the regular expression cause.
+func (s *migration) awaitTrouble(ctx context.Context, kind, cause string) {
 	s.Helper()
 	s.until(ctx, "status says "+cause, func() bool {
 		return slices.ContainsFunc(s.status(ctx).Troubles, func(t verdict.Trouble) bool {

@@ -34,7 +34,7 @@ func requireNumbers(t testing.TB, recs []oracle.Rec, first, end int) {
 }
 
 // allRead has each client's group read the records from first up to end, and commit.
-func (s *site) allRead(ctx context.Context, at, topic string, first, end int) {
+func (s *migration) allRead(ctx context.Context, at, topic string, first, end int) {
 	s.Helper()
 	for _, c := range clients.Readers() {
 		got, err := c.Read(ctx, clients.Read{
@@ -97,7 +97,7 @@ func TestClientsGoOn(t *testing.T) {
 
 // migrateAsBefore is migrate as earlier releases did it: a record of Lockstep's own follows the mirrored ones, so the
 // topics need a rewrite.
-func (s *site) migrateAsBefore(ctx context.Context, topics ...string) {
+func (s *migration) migrateAsBefore(ctx context.Context, topics ...string) {
 	s.Helper()
 	s.l.Launch()
 	args := []string{"stop", "--timeout", "5m"}

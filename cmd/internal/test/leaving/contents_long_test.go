@@ -57,11 +57,11 @@ func TestEveryOffset(t *testing.T) {
 	assert.Equal(t, "1 own at 10-10; 3 cut at 11-13; ", differences[cut])
 	assert.Contains(t, differences["kind-compacted"], "header")
 	s.sameNextRecords(ctx, shown)
-	s.refused(ctx, "--undo", "--topic", trimmed, "--rewrite")
+	s.requireRefused(ctx, "--undo", "--topic", trimmed, "--rewrite")
 	s.detach(ctx, 0, "--regex", "kind-.*", "--undo")
 
-	s.refused(ctx, "is compacted", "--topic", "kind-compacted")
-	s.refused(ctx, "--discard-hidden", "--topic", cut, "--rewrite")
+	s.requireRefused(ctx, "is compacted", "--topic", "kind-compacted")
+	s.requireRefused(ctx, "--discard-hidden", "--topic", cut, "--rewrite")
 	for _, r := range s.detach(ctx, 0, "--regex", "kind-.*", "--rewrite", "--discard-hidden") {
 		require.True(t, *r.Same, r.Topic)
 		assert.Empty(t, oracle.Diff(contents(shown[r.Topic]), contents(s.dump(ctx, s.broker, r.Topic))), r.Topic)
@@ -83,7 +83,7 @@ func TestEveryOffset(t *testing.T) {
 }
 
 // fillSegments creates a topic of several segments, with rising timestamps.
-func (s *site) fillSegments(ctx context.Context, topic string) {
+func (s *migration) fillSegments(ctx context.Context, topic string) {
 	require.NoError(s, content.CreateTopic(ctx, s.source, topic, 1, map[string]string{"segment.bytes": "2000000"}))
 	for i := range int64(14) {
 		_, err := content.Produce(ctx, s.source, topic, 0,
@@ -93,16 +93,16 @@ func (s *site) fillSegments(ctx context.Context, topic string) {
 }
 
 // cutRecords leaves three local records dead between mirrored ones.
-func (s *site) cutRecords(ctx context.Context, topic string) {
+func (s *migration) cutRecords(ctx context.Context, topic string) {
 	s.write(ctx, s.proxy, topic, 0, 3)
 	s.write(ctx, s.source, topic, 1010, 1015)
 	s.l.Verb(ctx, nil, "start", "--topic", topic)
-	s.refused(ctx, "not STOPPED", "--topic", topic)
+	s.requireRefused(ctx, "not STOPPED", "--topic", topic)
 	s.l.Verb(ctx, nil, "stop", "--topic", topic)
 }
 
 // transact appends a committed, an aborted and a committed record to each topic, which takes six offsets.
-func (s *site) transact(ctx context.Context, topics []string) {
+func (s *migration) transact(ctx context.Context, topics []string) {
 	cl := s.client(s.proxy, kgo.TransactionalID("local"))
 	for i, end := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryAbort, kgo.TryCommit} {
 		require.NoError(s, cl.BeginTransaction())
@@ -116,7 +116,7 @@ func (s *site) transact(ctx context.Context, topics []string) {
 	}
 }
 
-func (s *site) sameNextRecords(ctx context.Context, shown map[string][]oracle.Rec) {
+func (s *migration) sameNextRecords(ctx context.Context, shown map[string][]oracle.Rec) {
 	out, code := s.l.CLI(ctx, "detach", "table", "--regex", "kind-.*")
 	require.Zero(s, code)
 	rows := map[string][]detach.Row{}
@@ -134,7 +134,7 @@ func (s *site) sameNextRecords(ctx context.Context, shown map[string][]oracle.Re
 		}
 		for old := int64(0); ; old++ {
 			r := rows[topic][slices.IndexFunc(rows[topic], func(r detach.Row) bool { return r.From <= old && old <= r.To })]
-			next, got := from(want, old), from(bare, r.New+r.Step*(old-r.From))
+			next, got := recordsFrom(want, old), recordsFrom(bare, r.New+r.Step*(old-r.From))
 			if len(next) == 0 {
 				require.Empty(s, got, "%s at its end", topic)
 				break
@@ -145,18 +145,18 @@ func (s *site) sameNextRecords(ctx context.Context, shown map[string][]oracle.Re
 }
 
 // mirrorsAgain starts a rewritten topic. Its local records now look mirrored, and must still be cut.
-func (s *site) mirrorsAgain(ctx context.Context, topic string) {
+func (s *migration) mirrorsAgain(ctx context.Context, topic string) {
 	out, code := s.l.CLI(ctx, "start", "--topic", topic, "--json")
 	require.Equal(s, 1, code)
 	require.Contains(s, out, "was rewritten")
 	s.write(ctx, s.source, topic, 1015, 1030)
 	s.l.Verb(ctx, nil, "start", "--topic", topic, "--discard-local")
-	require.Len(s, s.l.Same(ctx, s.proxy, s.source, topic, 0), 30)
+	require.Len(s, s.l.RequireSame(ctx, s.proxy, s.source, topic, 0), 30)
 }
 
 // cleanerTakesStamps has Kafka's cleaner rebuild a batch whose producer id is a stamp. The topic holds the keys 1004 to
 // 1009 in such a batch.
-func (s *site) cleanerTakesStamps(ctx context.Context, topic string) {
+func (s *migration) cleanerTakesStamps(ctx context.Context, topic string) {
 	s.detach(ctx, 0, "--topic", topic)
 	for key, value := range map[string]string{
 		"cleanup.policy":            "compact",

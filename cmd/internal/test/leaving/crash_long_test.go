@@ -23,8 +23,8 @@ import (
 )
 
 // crashAll ends the command for the nth topic after n changes. The last one must get through, or steps were left out.
-func (s *site) crashAll(ctx context.Context, undo bool, topics []string) {
-	s.each(fmt.Sprint("crash, undo ", undo), topics, func(s *site, n int, topic string) {
+func (s *migration) crashAll(ctx context.Context, undo bool, topics []string) {
+	s.each(fmt.Sprint("crash, undo ", undo), topics, func(s *migration, n int, topic string) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		f := &fuse{blow: cancel}
@@ -50,12 +50,12 @@ func TestCrashAtEveryStep(t *testing.T) {
 			}
 		}
 	}
-	s.each("create", topics, func(s *site, _ int, topic string) { s.create(ctx, topic) })
+	s.each("create", topics, func(s *migration, _ int, topic string) { s.create(ctx, topic) })
 	resumed, undone := topics[:steps], topics[steps:]
 	s.migrateAsBefore(ctx, topics...)
 	shown := make([][]oracle.Rec, len(topics))
 	configs := make([]map[string]string, len(topics))
-	s.each("use", topics, func(s *site, n int, topic string) {
+	s.each("use", topics, func(s *migration, n int, topic string) {
 		if n < 2*steps {
 			require.NoError(s, content.SetConfig(ctx, s.broker, topic, "cleanup.policy", "compact"))
 		}
@@ -73,22 +73,22 @@ func TestCrashAtEveryStep(t *testing.T) {
 	}
 
 	require.NoError(t, s.run(ctx, detach.Options{}, false, resumed...))
-	s.each("resumed", resumed, func(s *site, _ int, topic string) {
+	s.each("resumed", resumed, func(s *migration, _ int, topic string) {
 		bare := s.dump(ctx, s.broker, topic)
 		requireNumbers(s, bare, 1000, 1015)
-		requireNumbers(s, from(bare, s.committed(ctx, "early", topic).At), 1004, 1015)
-		requireNumbers(s, from(bare, s.committed(ctx, "late", topic).At), 1012, 1015)
+		requireNumbers(s, recordsFrom(bare, s.committed(ctx, "early", topic).At), 1004, 1015)
+		requireNumbers(s, recordsFrom(bare, s.committed(ctx, "late", topic).At), 1012, 1015)
 	})
 	s.crashAll(ctx, true, resumed[:undoSteps])
 	require.NoError(t, s.run(ctx, detach.Options{}, true, topics...))
 	s.l.Launch()
-	s.each("undone", topics, func(s *site, n int, topic string) {
+	s.each("undone", topics, func(s *migration, n int, topic string) {
 		require.Empty(s, oracle.Diff(shown[n], s.dump(ctx, s.proxy, topic)))
-		require.Equal(s, kadm.Offset{At: 1004, Metadata: streamsTime}, s.committed(ctx, "early", topic))
+		require.Equal(s, kadm.Offset{At: 1004, Metadata: streamsMetadata}, s.committed(ctx, "early", topic))
 		require.Equal(s, kadm.Offset{
 			At:          1012,
 			LeaderEpoch: shown[n][11].LeaderEpoch,
-			Metadata:    streamsTime,
+			Metadata:    streamsMetadata,
 		}, s.committed(ctx, "late", topic))
 		s.until(ctx, "it has its configs back", func() bool { return maps.Equal(configs[n], s.configs(ctx, topic)) })
 	})
@@ -141,6 +141,6 @@ func TestDisturbedRewrite(t *testing.T) {
 		}
 		bare := s.dump(ctx, s.broker, topic)
 		requireNumbers(t, bare, 1000, 1012)
-		requireNumbers(t, from(bare, s.committed(ctx, "disturbed", topic).At), 1004, 1012)
+		requireNumbers(t, recordsFrom(bare, s.committed(ctx, "disturbed", topic).At), 1004, 1012)
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// DeletedRecords detaches topics whose first records the source has deleted.
-func DeletedRecords(t testing.TB, on Stage) {
+// DeletedRecords tests the detach of topics whose first records were deleted on the source.
+func DeletedRecords(t testing.TB, on Env) {
 	const inBatch, hole, asked, kept = "front-in-batch", "front-hole", "front-asked", "front-kept"
-	ctx, s, _ := newFilledSite(t, on, "front-.*", 1)
+	ctx, s, _ := newFilledMigration(t, on, "front-.*", 1)
 	for _, topic := range []string{inBatch, hole, asked, kept} {
 		require.NoError(t, content.CreateTopic(ctx, s.source, topic, 1, nil))
 	}
@@ -46,7 +46,7 @@ func DeletedRecords(t testing.TB, on Stage) {
 	}
 	for _, topic := range []string{hole, asked, kept} {
 		s.l.WaitState(ctx, topic, 1, "MIRRORING")
-		for n := 0; n < 4 && topic != hole; n++ { // one by one, so that no batches are merged
+		for n := 0; n < 4 && topic != hole; n++ { // Write the records one by one, so that the mirror merges no batches.
 			ends(topic, s.write(ctx, s.source, topic, n, n+1)+1)
 		}
 		ends(topic, map[bool]int64{true: 7, false: 4}[topic == hole])
@@ -62,7 +62,7 @@ func DeletedRecords(t testing.TB, on Stage) {
 	starts(inBatch, 2)
 	starts(hole, 3)
 
-	s.refused(ctx, "the brokers still have 3 records in partition 0 that the source has deleted", "--topic", asked)
+	s.requireRefused(ctx, "the brokers still have 3 records in partition 0 that the source has deleted", "--topic", asked)
 	require.Len(t, s.dump(ctx, s.broker, asked), 4)
 	s.detach(ctx, 0, "--discard-hidden", "--topic", asked)
 	require.Equal(t, []string{"3"}, valuesOf(s.dump(ctx, s.broker, asked)))
@@ -70,18 +70,19 @@ func DeletedRecords(t testing.TB, on Stage) {
 	require.Len(t, s.dump(ctx, s.broker, kept), 4)
 }
 
-// FillerIsBack plays a failover that comes before the mirror has again deleted the filler that a broker's crash has
-// brought back. It needs fake clusters.
-func FillerIsBack(t testing.TB, on Stage) {
+// FillerIsBack tests a failover while the fill's empty records are still in the log. That happens if a broker's crash undoes their
+// deletion, and the failover comes before the mirror has deleted them again. The test needs fake clusters.
+func FillerIsBack(t testing.TB, on Env) {
 	const topic, start = "back-filler", 100
-	var stopped atomic.Bool // kfake can't move a log start back, so it only pretends to delete until then
+	// kfake can't lower a log start offset, so DeleteRecords is made to succeed without effect until stopped is set.
+	var stopped atomic.Bool
 	on.fake.ControlKey(int16(kmsg.DeleteRecords), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		on.fake.KeepControl()
 		resp := q.ResponseKind().(*kmsg.DeleteRecordsResponse)
 		resp.Topics = []kmsg.DeleteRecordsResponseTopic{{Topic: topic, Partitions: []kmsg.DeleteRecordsResponseTopicPartition{{}}}}
 		return resp, nil, !stopped.Load()
 	})
-	ctx, s, _ := newFilledSite(t, on, topic, 1)
+	ctx, s, _ := newFilledMigration(t, on, topic, 1)
 	s.createAt(ctx, topic, 1, start)
 	s.write(ctx, s.source, topic, 0, 2)
 	s.l.Launch()

@@ -40,7 +40,7 @@ func (f *fuse) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.D
 }
 
 // run detaches topics with a rewrite, or undoes that.
-func (s *site) run(ctx context.Context, o detach.Options, undo bool, topics ...string) error {
+func (s *migration) run(ctx context.Context, o detach.Options, undo bool, topics ...string) error {
 	o.Destination = append(o.Destination, kgo.SeedBrokers(s.broker))
 	o.Rewrite = !undo && !o.AsIs
 	return detach.With(ctx, o, func(ctx context.Context, d *detach.Session) error {
@@ -63,7 +63,7 @@ func (s *site) run(ctx context.Context, o detach.Options, undo bool, topics ...s
 
 // killInCopy ends a rewrite after it has copied some batches, and lets the cleaner have the topic until the old log
 // has lost its first record.
-func (s *site) killInCopy(ctx context.Context, topic string, batches int64) {
+func (s *migration) killInCopy(ctx context.Context, topic string, batches int64) {
 	dying, kill := context.WithCancel(ctx)
 	defer kill()
 	f := &fuse{blow: kill}
@@ -98,7 +98,7 @@ func withoutRolls(recs []oracle.Rec) (out []oracle.Rec) {
 }
 
 // deny takes an operation from everybody until the test ends.
-func (s *site) deny(ctx context.Context, on func(*kadm.ACLBuilder) *kadm.ACLBuilder, op kadm.ACLOperation) {
+func (s *migration) deny(ctx context.Context, on func(*kadm.ACLBuilder) *kadm.ACLBuilder, op kadm.ACLOperation) {
 	for _, b := range []*kadm.ACLBuilder{
 		kadm.NewACLs().Allow("User:*").AllowHosts("*").Operations(kadm.OpAll), kadm.NewACLs().Deny("User:*").DenyHosts("*").Operations(op),
 	} {
@@ -137,7 +137,7 @@ func TestRewriteDestroysNothing(t *testing.T) {
 	}
 	all.migrateAsBefore(ctx, resumed, lost, during, forever, denied, fine)
 	all.l.Stop()
-	run := func(name string, f func(*testing.T, *site)) {
+	run := func(name string, f func(*testing.T, *migration)) {
 		t.Run(name, func(t *testing.T) {
 			s := *all
 			s.TB, s.l = t, all.l.For(t)
@@ -145,14 +145,14 @@ func TestRewriteDestroysNothing(t *testing.T) {
 		})
 	}
 
-	run("configs set back between tries", func(t *testing.T, s *site) {
+	run("configs set back between tries", func(t *testing.T, s *migration) {
 		s.killInCopy(ctx, resumed, 8)
 		require.NoError(t, s.run(ctx, detach.Options{}, false, resumed))
 		requireNumbers(t, withoutRolls(s.dump(ctx, s.broker, resumed)), 0, 1200)
 	})
-	run("a record is gone for good", func(t *testing.T, s *site) {
+	run("a record is gone for good", func(t *testing.T, s *migration) {
 		s.killInCopy(ctx, lost, 8) // the copy of key 7's older value displaces the newer one
-		s.until(ctx, "the newer value is gone", func() bool { return from(s.dump(ctx, s.broker, lost), 1200)[0].Offset > 1200 })
+		s.until(ctx, "the newer value is gone", func() bool { return recordsFrom(s.dump(ctx, s.broker, lost), 1200)[0].Offset > 1200 })
 		for _, undo := range []bool{false, true} {
 			require.ErrorContains(t, s.run(ctx, detach.Options{}, undo, lost), "(1200 records now, 1201 then)")
 		}
@@ -163,7 +163,7 @@ func TestRewriteDestroysNothing(t *testing.T) {
 		bare := withoutRolls(s.dump(ctx, s.broker, lost))
 		requireNumbers(t, bare[len(bare)-1200:], 0, 1200)
 	})
-	run("configs set back during a try", func(t *testing.T, s *site) {
+	run("configs set back during a try", func(t *testing.T, s *migration) {
 		var noticed atomic.Bool
 		revert := sync.OnceFunc(func() {
 			require.NoError(t, content.SetConfig(ctx, s.broker, during, "cleanup.policy", "compact"))
@@ -178,7 +178,7 @@ func TestRewriteDestroysNothing(t *testing.T) {
 		}}, false, during))
 		requireNumbers(t, s.dump(ctx, s.broker, during), 0, 1200)
 	})
-	run("an empty cleanup.policy", func(t *testing.T, s *site) {
+	run("an empty cleanup.policy", func(t *testing.T, s *migration) {
 		require.NoError(t, content.SetConfig(ctx, s.broker, forever, "cleanup.policy", ""))
 		var before map[string]string
 		s.until(ctx, "the broker has the empty policy", func() bool {
@@ -188,7 +188,7 @@ func TestRewriteDestroysNothing(t *testing.T) {
 		require.NoError(t, s.run(ctx, detach.Options{}, false, forever))
 		require.Equal(t, before, s.configs(ctx, forever))
 	})
-	run("rights, and one bad topic", func(t *testing.T, s *site) {
+	run("rights, and one bad topic", func(t *testing.T, s *migration) {
 		s.commit(ctx, "safe-both", denied, 1004, 0)
 		s.commit(ctx, "safe-both", fine, 1004, 0)
 		s.commit(ctx, "safe-unread", denied, 1004, 0)
@@ -212,7 +212,7 @@ func TestRewriteDestroysNothing(t *testing.T) {
 		require.Equal(t, []string{
 			`group "safe-both" also reads topic safe-denied, which is not done: start its consumers only after that`,
 		}, reports[1].Warnings)
-		requireNumbers(t, from(s.dump(ctx, s.broker, fine), s.committed(ctx, "safe-both", fine).At), 1004, 1010)
+		requireNumbers(t, recordsFrom(s.dump(ctx, s.broker, fine), s.committed(ctx, "safe-both", fine).At), 1004, 1010)
 
 		s.deny(ctx, topic, kadm.OpRead) // now the check itself fails for that topic
 		s.detach(ctx, 0, "--undo", "--topic", fine)

@@ -57,7 +57,7 @@ func TestManyPartitions(t *testing.T) {
 		bare, err := oracle.Dump(ctx, s.broker, topic, p, oracle.ReadUncommitted)
 		require.NoError(t, err)
 		requireNumbers(t, bare, int(p), 50)
-		requireNumbers(t, from(bare, translated[topic][p].At), int(2*p), 50)
+		requireNumbers(t, recordsFrom(bare, translated[topic][p].At), int(2*p), 50)
 		require.Len(t, s.l.CompareRaw(ctx, other, p), 100)
 	}
 	s.l.Verb(ctx, nil, "stop", "--topic", other, "--timeout", "5m")

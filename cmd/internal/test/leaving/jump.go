@@ -14,10 +14,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// LagAfterTheJump gives one topic records and transactions after its failover, and the other none.
-func LagAfterTheJump(t testing.TB, on Stage) {
+// LagAfterTheJump tests that a group's lag stays the same when a detach makes a topic's offsets jump ahead to the brokers' offsets. One
+// topic gets records and transactions after its failover, and the other topic gets none.
+func LagAfterTheJump(t testing.TB, on Env) {
 	const busy, idle = "jump-busy", "jump-idle"
-	ctx, s, _ := newFilledSite(t, on, "jump-.*", 1)
+	ctx, s, _ := newFilledMigration(t, on, "jump-.*", 1)
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	for _, topic := range []string{busy, idle} {
@@ -30,7 +31,7 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 	s.write(ctx, s.proxy, busy, 20, 30)
 	abort := s.openTransaction(ctx, s.proxy, busy, 102, 103)
 	through := kadm.NewClient(s.client(s.proxy))
-	standing := func(topic string) (at, lag int64) {
+	offsetAndLag := func(topic string) (at, lag int64) {
 		stored, err := through.FetchOffsets(ctx, topic)
 		require.NoError(t, err)
 		ends, err := through.ListEndOffsets(ctx, topic)
@@ -39,9 +40,9 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 	}
 	for _, topic := range []string{busy, idle} {
 		s.commit(ctx, topic, topic, 11, -1)
-		_, before := standing(topic)
+		_, before := offsetAndLag(topic)
 		s.detach(ctx, 0, "--topic", topic)
-		at, after := standing(topic)
+		at, after := offsetAndLag(topic)
 		require.Equal(t, before, after, topic)
 		said, _ := s.l.CLI(ctx, "detach", "table", "--topic", topic, "--partition", "0", "--offset", fmt.Sprint(at))
 		require.Equal(t, fmt.Sprint(at), strings.TrimSpace(said), "the offset holds at the brokers")
@@ -49,22 +50,22 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 		require.NoError(t, err)
 		require.EqualValues(t, 11, stable[topic][0].At, "an application that commits metadata may hold old offsets in its state")
 
-		// A member that has run through the detach still commits old offsets.
+		// A member that has kept running through the detach still commits offsets from before the jump.
 		require.NoError(t, through.CommitAllOffsets(ctx, topic, offsetAt(topic, 13, -1)))
-		_, after = standing(topic)
+		_, after = offsetAndLag(topic)
 		require.Equal(t, before-2, after, topic)
 	}
 	abort(kgo.TryAbort)
 	s.write(ctx, s.proxy, busy, 30, 35)
 
-	// An application that deletes what it has read, as Kafka Streams does, deletes no more than that.
-	got := s.takeTurn(ctx, s.proxy, busy, busy, 3)
-	at, _ := standing(busy)
+	// An application that deletes the records below its committed offset, as Kafka Streams does, must not delete unread records.
+	got := s.readAndCommit(ctx, s.proxy, busy, busy, 3)
+	at, _ := offsetAndLag(busy)
 	require.NoError(t, content.DeleteRecords(ctx, s.proxy, busy, 0, at))
 	require.Equal(t, "15", valuesOf(s.dump(ctx, s.broker, busy))[0])
 	require.EqualValues(t, 16, s.dump(ctx, s.proxy, busy)[0].Offset, "a reader from the start still gets the old offsets")
 
-	// A reader goes on from there through an election, and gets what the brokers show.
+	// A consumer continues from the committed offset through a leader election, and gets the same offsets as at the brokers.
 	cl := s.client(s.proxy, kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.FetchMaxPartitionBytes(1), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{busy: {0: kgo.NoResetOffset().At(at)}}))
@@ -76,7 +77,7 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 		got = append(got, string(r.Value))
 		if i == 0 {
 			require.NoError(t, on.elect(busy))
-			s.write(ctx, s.broker, busy, 35, 36) // kfake knows no epoch without a batch
+			s.write(ctx, s.broker, busy, 35, 36) // kfake knows a leader epoch only once a batch was written in it.
 		}
 	}
 	var want []string
@@ -84,7 +85,7 @@ func LagAfterTheJump(t testing.TB, on Stage) {
 		want = append(want, fmt.Sprint(n))
 	}
 	require.Equal(t, want, got)
-	require.Equal(t, want[:8], s.takeTurn(ctx, s.proxy, idle, idle, 8))
-	_, lag := standing(idle)
+	require.Equal(t, want[:8], s.readAndCommit(ctx, s.proxy, idle, idle, 8))
+	_, lag := offsetAndLag(idle)
 	require.Zero(t, lag)
 }

@@ -17,10 +17,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// SameOffsets has two instances, and clients that run through the detach and then move one by one.
-func SameOffsets(t testing.TB, on Stage) {
+// SameOffsets tests a detach with same_offsets and two instances. The clients keep running through the detach, and then move to the brokers
+// one by one.
+func SameOffsets(t testing.TB, on Env) {
 	const plain, txn, compacted, start = "same-plain", "same-txn", "same-compacted", 250_000
-	ctx, s, fleet := newFilledSite(t, on, "same-.*", 2)
+	ctx, s, fleet := newFilledMigration(t, on, "same-.*", 2)
 	topics := []string{compacted, plain, txn}
 	for _, topic := range topics {
 		s.createAt(ctx, topic, 2, start)
@@ -59,7 +60,7 @@ func SameOffsets(t testing.TB, on Stage) {
 		require.NoError(t, err)
 		have, err := oracle.Dump(ctx, s.broker, plain, p, oracle.ReadCommitted)
 		require.NoError(t, err)
-		have = from(have, want[0].Offset)
+		have = recordsFrom(have, want[0].Offset)
 		require.Equal(t, valuesOf(want), valuesOf(have))
 		require.Equal(t, want[len(want)-1].Offset, have[len(have)-1].Offset, "a log without holes has the source's offsets")
 	}
@@ -68,21 +69,22 @@ func SameOffsets(t testing.TB, on Stage) {
 	require.EqualValues(t, start, byTime[plain][0].Offset, "filler catches no look-up by time")
 
 	other := fleet[1].Bootstrap()
-	writers := map[string]*running{
-		plain: s.producing(ctx, s.proxy, plain, 1000, 5*time.Millisecond, false),
-		txn:   s.producing(ctx, other, txn, 1000, 5*time.Millisecond, true),
+	writers := map[string]*backgroundClient{
+		plain: s.startProducer(ctx, s.proxy, plain, 1000, 5*time.Millisecond, false),
+		txn:   s.startProducer(ctx, other, txn, 1000, 5*time.Millisecond, true),
 	}
-	member := s.consuming(ctx, other, "same-live", topics...)
-	s.goesOn(ctx, writers[plain], writers[txn], member)
+	member := s.startConsumer(ctx, other, "same-live", topics...)
+	s.awaitProgress(ctx, writers[plain], writers[txn], member)
 	s.until(ctx, "the group has committed in its idle partitions", func() bool {
 		all, _ := s.adm.FetchOffsets(ctx, "same-live")
 		return all[compacted][0].At > 0 && all[plain][1].At > 0
 	})
 	require.NoError(t, on.elect(txn))
-	s.goesOn(ctx, writers[txn], member)
+	s.awaitProgress(ctx, writers[txn], member)
 	mirrored := s.dump(ctx, s.proxy, txn)
 	s.commit(ctx, "same-late", txn, mirrored[12].Offset, mirrored[11].LeaderEpoch)
-	// These stay open across the level, and keep the member below it.
+	// These transactions stay open during the detach. They keep the member below the offset from which Lockstep and the brokers use the
+	// same offsets.
 	abort := s.openTransaction(ctx, s.proxy, txn, 100, 102)
 	commit := s.openTransaction(ctx, s.proxy, txn, 102, 104)
 
@@ -94,9 +96,9 @@ func SameOffsets(t testing.TB, on Stage) {
 	require.LessOrEqual(t, strings.Count(said, "\n"), 4)
 	reports := s.detach(ctx, 0, "--regex", "same-.*")
 	require.Equal(t, []int64{0, 0}, reports[1].SameFrom)
-	level := reports[2].SameFrom[0]
-	require.Greater(t, level, int64(start+200_000))
-	s.goesOn(ctx, writers[plain], writers[txn], member)
+	sameFrom := reports[2].SameFrom[0]
+	require.Greater(t, sameFrom, int64(start+200_000))
+	s.awaitProgress(ctx, writers[plain], writers[txn], member)
 
 	stable, err := kadm.NewClient(s.client(s.proxy)).ListCommittedOffsets(ctx, txn)
 	require.NoError(t, err)
@@ -111,7 +113,7 @@ func SameOffsets(t testing.TB, on Stage) {
 	require.True(t, strings.HasPrefix(said, "Detached: 3 topics. "+whichKeep), said)
 	require.NotContains(t, said, "could skip", "neither franz-go's metadata nor that of Streams depends on the offset")
 	require.True(t, waits(compacted)[0].NeedsRecord)
-	require.NoError(t, on.elect(txn)) // the member validates its position below the level
+	require.NoError(t, on.elect(txn)) // The election makes the member validate its position, which is still below sameFrom.
 	abort(kgo.TryAbort)
 	commit(kgo.TryCommit)
 	s.until(ctx, "only the partition without records is left", func() bool {
@@ -119,45 +121,45 @@ func SameOffsets(t testing.TB, on Stage) {
 		return len(w) == 1 && w[0].Partition == 1 && w[0].NeedsRecord
 	})
 
-	// The running group's idle partitions have offsets that hold at the brokers.
+	// In its idle partitions, the running group now has committed offsets that are valid at the brokers.
 	stored, err := s.adm.FetchOffsets(ctx, "same-live")
 	require.NoError(t, err)
 	require.Equal(t, reports[0].SameFrom[0], stored[compacted][0].At)
 	stored.Each(func(o kadm.OffsetResponse) { require.EqualValues(t, -1, o.LeaderEpoch, o.Topic) })
-	require.Equal(t, streamsTime, s.committed(ctx, "same-late", txn).Metadata)
+	require.Equal(t, streamsMetadata, s.committed(ctx, "same-late", txn).Metadata)
 	require.Contains(t, s.detach(ctx, 1, "--undo", "--topic", txn)[0].Obstacles[0], `group "same-late" stands at an offset of the brokers`)
 
-	// A group that is far behind changes sides after every few records.
+	// A group that is far behind alternates between Lockstep and the brokers, every five records.
 	var late []string
 	for i := range 8 {
-		late = append(late, s.takeTurn(ctx, []string{s.proxy, s.broker}[i%2], "same-late", txn, 5)...)
+		late = append(late, s.readAndCommit(ctx, []string{s.proxy, s.broker}[i%2], "same-late", txn, 5)...)
 	}
 	require.Equal(t, valuesOf(s.dump(ctx, s.proxy, txn))[12:52], late)
 	stored, err = kadm.NewClient(s.client(s.proxy)).FetchOffsets(ctx, "same-late")
 	require.NoError(t, err)
 	require.EqualValues(t, -1, stored[txn][0].LeaderEpoch, "the brokers' epoch must not reach a member here")
 
-	s.trouble(ctx, verdict.KindClients, `"reader" at 127.0.0.1.*"writer" at `)
-	moved := s.consuming(ctx, s.broker, "same-live", topics...)
+	s.awaitTrouble(ctx, verdict.KindClients, `"reader" at 127.0.0.1.*"writer" at `)
+	moved := s.startConsumer(ctx, s.broker, "same-live", topics...)
 	s.until(ctx, "the group has members on both sides", func() bool {
 		groups, _ := s.adm.DescribeGroups(ctx, "same-live")
 		return groups["same-live"].State == "Stable" && len(groups["same-live"].Members) == 2
 	})
 	member.stop()
-	s.goesOn(ctx, moved)
+	s.awaitProgress(ctx, moved)
 	for topic, w := range writers {
 		w.stop()
-		direct := s.producing(ctx, s.broker, topic, 1_000_000, 5*time.Millisecond, topic == txn)
-		s.goesOn(ctx, direct)
+		direct := s.startProducer(ctx, s.broker, topic, 1_000_000, 5*time.Millisecond, topic == txn)
+		s.awaitProgress(ctx, direct)
 		direct.stop()
-		s.readOnce(ctx, topic, member, moved)
-		s.acknowledged(ctx, topic, w)
+		s.requireReadOnce(ctx, topic, member, moved)
+		s.requireAckedOffsets(ctx, topic, w)
 	}
-	s.readOnce(ctx, compacted, member, moved)
+	s.requireReadOnce(ctx, compacted, member, moved)
 	shown, bare := s.dump(ctx, s.proxy, txn), s.dump(ctx, s.broker, txn)
 	require.Equal(t, contents(shown), contents(bare))
 	for i, r := range shown {
-		require.Equal(t, r.Offset >= level, r.Offset == bare[i].Offset, r)
+		require.Equal(t, r.Offset >= sameFrom, r.Offset == bare[i].Offset, r)
 	}
 	require.NotContains(t, valuesOf(shown), "100")
 	require.Contains(t, valuesOf(shown), "103")
@@ -166,8 +168,9 @@ func SameOffsets(t testing.TB, on Stage) {
 	require.Equal(t, detach.Attached, s.detach(ctx, 0, "--check", "--topic", plain)[0].State)
 }
 
-// takeTurn reads n records from where a group stands, as one address shows it, and commits there.
-func (s *site) takeTurn(ctx context.Context, at, group, topic string, n int) (values []string) {
+// readAndCommit connects to the address at, reads n records from the group's committed offset on, and commits the new offset at the same
+// address.
+func (s *migration) readAndCommit(ctx context.Context, at, group, topic string, n int) (values []string) {
 	s.Helper()
 	cl := s.client(at, kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 	defer cl.Close()
@@ -185,11 +188,11 @@ func (s *site) takeTurn(ctx context.Context, at, group, topic string, n int) (va
 	return values
 }
 
-// AFillIsInterrupted has a slow fill, so that things can happen to it.
-func AFillIsInterrupted(t testing.TB, on Stage) {
+// AFillIsInterrupted tests a restart and a failover during a fill, which a rate limit slows down.
+func AFillIsInterrupted(t testing.TB, on Env) {
 	const killed, stopped, start = "fill-killed", "fill-stopped", 1_000_003
 	on.Mirror = []string{"max_bytes_per_second: 200KiB"}
-	ctx, s, _ := newFilledSite(t, on, "fill-.*", 1)
+	ctx, s, _ := newFilledMigration(t, on, "fill-.*", 1)
 	s.createAt(ctx, killed, 1, start)
 	s.createAt(ctx, stopped, 1, 20*start)
 	require.NoError(t, content.SetConfig(ctx, s.source, stopped, "cleanup.policy", "compact"))
@@ -199,7 +202,7 @@ func AFillIsInterrupted(t testing.TB, on Stage) {
 		ends, _ := s.adm.ListEndOffsets(ctx, killed, stopped)
 		return ends[killed][0].Offset > 0 && ends[stopped][0].Offset > 0
 	})
-	s.trouble(ctx, verdict.KindFill, `\d+% done, [\d,]+ offsets to go`)
+	s.awaitTrouble(ctx, verdict.KindFill, `\d+% done, [\d,]+ offsets to go`)
 	said, _ := s.l.CLI(ctx, "switch", "--mirror", "dc1", "--check", "--json")
 	require.Contains(t, said, "still being filled")
 	s.l.Restart()
@@ -212,24 +215,24 @@ func AFillIsInterrupted(t testing.TB, on Stage) {
 		return strings.HasPrefix(s.configs(ctx, stopped)["cleanup.policy"], "compact ")
 	})
 
-	s.sameAtBrokers(ctx, killed)
+	s.awaitSameOffsets(ctx, killed)
 
-	// The source's retention overtakes the mirror, which begins anew further up.
+	// The source deletes records that the mirror has not copied yet, so the mirror begins again at a higher offset.
 	s.l.Stop()
 	s.write(ctx, s.source, killed, 10, 500)
 	require.NoError(t, content.DeleteRecords(ctx, s.source, killed, 0, s.write(ctx, s.source, killed, 500, 510)))
 	s.l.Launch()
-	s.sameAtBrokers(ctx, killed)
+	s.awaitSameOffsets(ctx, killed)
 
-	// It had no holes, so it has no room for one.
+	// The topic had no holes when it was filled, so the fill left no room for the hole that this transaction's marker makes.
 	s.openTransaction(ctx, s.source, killed, 510, 511)(kgo.TryCommit)
 	s.write(ctx, s.source, killed, 511, 512)
-	s.trouble(ctx, verdict.KindRoom, "more holes than")
+	s.awaitTrouble(ctx, verdict.KindRoom, "more holes than")
 	s.until(ctx, "the owner has left the copy, which a listener shows, to the operator", func() bool {
 		said, _ = s.l.CLI(ctx, "switch", "--mirror", "dc1", "--check", "--json")
 		return strings.Contains(said, "topic "+killed+" had more holes than there was room for")
 	})
 	s.l.Verb(ctx, nil, "stop", "--topic", killed)
-	s.refused(ctx, "partition 0 is 1 offset behind", "--topic", killed)
+	s.requireRefused(ctx, "partition 0 is 1 offset behind", "--topic", killed)
 	require.False(t, s.detach(ctx, 0, "--translate", "--topic", killed)[0].KeepsOffsets)
 }

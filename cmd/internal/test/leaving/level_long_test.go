@@ -49,7 +49,7 @@ func (c deadConn) Write(b []byte) (int, error) {
 }
 
 // killAt runs a detach that dies just before a step, without a last word to the proxies. It returns when that has happened.
-func (s *site) killAt(ctx context.Context, step, topic string, ending *sync.WaitGroup) {
+func (s *migration) killAt(ctx context.Context, step, topic string, ending *sync.WaitGroup) {
 	var dead atomic.Bool
 	life, kill := context.WithCancel(ctx)
 	o := detach.Options{
@@ -90,7 +90,7 @@ func TestALevellingIsKilled(t *testing.T) {
 		"reading the ends", "levelling", "waiting until every", "reading the groups", "detaching", "committing", "letting the groups",
 	}
 	setup := fakeClusters(t, &binary)
-	ctx, s, fleet := newFilledSite(t, setup, "killed-.*", 2)
+	ctx, s, fleet := newFilledMigration(t, setup, "killed-.*", 2)
 	var topics []string
 	for n := range 2 * len(steps) {
 		topics = append(topics, fmt.Sprint("killed-", n))
@@ -100,13 +100,13 @@ func TestALevellingIsKilled(t *testing.T) {
 	}
 	fleet[1].Launch()
 	s.migrate(ctx, topics...)
-	var writers, readers []*running
+	var writers, readers []*backgroundClient
 	for _, topic := range topics {
 		s.commit(ctx, topic+"-late", topic, 1005, 0)
-		writers = append(writers, s.producing(ctx, s.proxy, topic, 100, 200*time.Millisecond, false))
-		readers = append(readers, s.consuming(ctx, fleet[1].Bootstrap(), topic, topic))
+		writers = append(writers, s.startProducer(ctx, s.proxy, topic, 100, 200*time.Millisecond, false))
+		readers = append(readers, s.startConsumer(ctx, fleet[1].Bootstrap(), topic, topic))
 	}
-	s.goesOn(ctx, writers...)
+	s.awaitProgress(ctx, writers...)
 	var ending sync.WaitGroup
 	defer ending.Wait()
 	for n, topic := range topics {
@@ -115,25 +115,25 @@ func TestALevellingIsKilled(t *testing.T) {
 			s.detach(ctx, 0, "--topic", topic)
 		}
 	}
-	s.trouble(ctx, verdict.KindDetach, "interrupted")
-	s.goesOn(ctx, slices.Concat(writers, readers)...)
+	s.awaitTrouble(ctx, verdict.KindDetach, "interrupted")
+	s.awaitProgress(ctx, slices.Concat(writers, readers)...)
 	for n, topic := range topics {
-		late := s.takeTurn(ctx, s.proxy, topic+"-late", topic, n%2*3+1)
+		late := s.readAndCommit(ctx, s.proxy, topic+"-late", topic, n%2*3+1)
 		require.False(t, s.detach(ctx, 0, "--topic", topic)[0].Unfinished)
-		late = append(late, s.takeTurn(ctx, s.broker, topic+"-late", topic, 10)...)
+		late = append(late, s.readAndCommit(ctx, s.broker, topic+"-late", topic, 10)...)
 		require.Equal(t, valuesOf(s.dump(ctx, s.proxy, topic))[5:5+len(late)], late, topic)
 
 		readers[n].stop()
-		moved := s.consuming(ctx, s.broker, topic, topic)
+		moved := s.startConsumer(ctx, s.broker, topic, topic)
 		writers[n].stop()
-		s.readOnce(ctx, topic, readers[n], moved)
-		s.acknowledged(ctx, topic, writers[n])
+		s.requireReadOnce(ctx, topic, readers[n], moved)
+		s.requireAckedOffsets(ctx, topic, writers[n])
 		moved.stop()
 	}
 }
 
 // filing reads partition 0 of a topic from the offset in a file, and keeps that file current.
-func (s *site) filing(ctx context.Context, at, topic, file string) *running {
+func (s *migration) filing(ctx context.Context, at, topic, file string) *backgroundClient {
 	from := kgo.NoResetOffset().AtStart()
 	if text, err := os.ReadFile(file); err == nil {
 		offset, err := strconv.ParseInt(string(text), 10, 64)
@@ -142,7 +142,7 @@ func (s *site) filing(ctx context.Context, at, topic, file string) *running {
 	}
 	cl := s.client(at, kgo.ClientID("filing"), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: from}}))
-	return s.background(ctx, cl, 100*time.Millisecond, func(turn context.Context) []*kgo.Record {
+	return s.startClient(ctx, cl, 100*time.Millisecond, func(turn context.Context) []*kgo.Record {
 		fetches := cl.PollFetches(turn)
 		if turn.Err() == nil {
 			assert.NoError(s, fetches.Err(), topic)
@@ -160,7 +160,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	const plain, txn, start = "leave-plain", "leave-txn", 100_000_000
 	setup := realClusters(t)
 	setup.Front = true
-	ctx, s, _ := newFilledSite(t, setup, "leave-.*", 1)
+	ctx, s, _ := newFilledMigration(t, setup, "leave-.*", 1)
 	inputs, dir := []string{plain, txn}, t.TempDir()
 	apps := map[string]foreign.App{
 		"streams": {Framework: foreign.KafkaStreams, In: plain, Client: map[string]string{"default.dsl.store": "rocksDB"}},
@@ -192,10 +192,10 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		})
 		return p
 	}
-	writers, filers := map[string][]*running{}, map[string][]*running{}
+	writers, filers := map[string][]*backgroundClient{}, map[string][]*backgroundClient{}
 	begin := func(at string, first int) {
 		for _, topic := range inputs {
-			writers[topic] = append(writers[topic], s.producing(ctx, at, topic, first, 200*time.Millisecond, topic == txn))
+			writers[topic] = append(writers[topic], s.startProducer(ctx, at, topic, first, 200*time.Millisecond, topic == txn))
 		}
 	}
 	file := func(at string) {
@@ -203,12 +203,14 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 			filers[topic] = append(filers[topic], s.filing(ctx, at, topic, filepath.Join(dir, topic)))
 		}
 	}
-	last := func(of map[string][]*running, topic string) *running { return of[topic][len(of[topic])-1] }
+	last := func(of map[string][]*backgroundClient, topic string) *backgroundClient {
+		return of[topic][len(of[topic])-1]
+	}
 	// flows waits until each application has put out all that has been written so far.
 	flows := func(at string, names ...string) {
 		t.Helper()
 		for _, name := range names {
-			written := got(apps[name].In, writers[apps[name].In]...)
+			written := handledValues(apps[name].In, writers[apps[name].In]...)
 			await.Poll{Every: time.Second}.Until(ctx, t, name+" has caught up", func() bool {
 				out, _ := oracle.Dump(ctx, at, apps[name].Out, 0, oracle.ReadCommitted)
 				return len(written) > 0 && len(foreign.TallyOf(written, valuesOf(out)).Missing) == 0
@@ -239,7 +241,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	for _, name := range all {
 		old[name] = launch(apps[name], front, name)
 	}
-	s.goesOn(ctx, last(writers, plain), last(writers, txn))
+	s.awaitProgress(ctx, last(writers, plain), last(writers, txn))
 	flows(front, all...)
 	s.l.Reconfigure(func(to *e2e.Setup) { to.Include = []string{"leave-.*"} })
 	s.l.Reload()
@@ -250,13 +252,13 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	// franz-go's transactional producer would have to abort over the switch, which is not the subject here.
 	last(writers, txn).stop()
 	s.l.Switch(ctx)
-	writers[txn] = append(writers[txn], s.producing(ctx, front, txn, 100_001, 200*time.Millisecond, true))
-	s.goesOn(ctx, last(writers, plain), last(writers, txn))
+	writers[txn] = append(writers[txn], s.startProducer(ctx, front, txn, 100_001, 200*time.Millisecond, true))
+	s.awaitProgress(ctx, last(writers, plain), last(writers, txn))
 	flows(front, all...)
 	sunk, err := apps["connect"].Sunk()
 	require.NoError(t, err)
 	// Connect's sink writes at least once, so the switch's rebalance may have repeated records.
-	repeated := foreign.TallyOf(got(txn, writers[txn]...), sunk).Repeated
+	repeated := foreign.TallyOf(handledValues(txn, writers[txn]...), sunk).Repeated
 
 	for _, r := range s.detach(ctx, 0, "--regex", "leave-.*") {
 		require.True(t, r.KeepsOffsets, r.Topic)
@@ -278,9 +280,9 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 			return len(r.Waits) > 0 && r.Topic != "leave-connect-status" && r.Topic != "leave-connect-offset"
 		})
 	})
-	stored := len(got(plain, writers[plain]...))
+	stored := len(handledValues(plain, writers[plain]...))
 	flows(front, all...)
-	s.trouble(ctx, verdict.KindClients, `" at 127.0.0.1`)
+	s.awaitTrouble(ctx, verdict.KindClients, `" at 127.0.0.1`)
 
 	// Streams and Connect get their new instance before an old one ends. Flink and Spark have one job each.
 	second := apps["streams"]
@@ -315,18 +317,18 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	s.until(ctx, "no client is left", func() bool { return strings.HasPrefix(s.status(ctx).Text, "Detached: no client for ") })
 	s.l.Stop()
 	for _, topic := range inputs {
-		s.goesOn(ctx, last(writers, topic), last(filers, topic))
+		s.awaitProgress(ctx, last(writers, topic), last(filers, topic))
 		last(writers, topic).stop()
 	}
 	flows(s.broker, all...)
 
 	for _, topic := range inputs {
-		require.Equal(t, got(topic, writers[topic]...), valuesOf(s.dump(ctx, s.broker, topic)), topic)
-		s.readOnce(ctx, topic, filers[topic]...)
+		require.Equal(t, handledValues(topic, writers[topic]...), valuesOf(s.dump(ctx, s.broker, topic)), topic)
+		s.requireReadOnce(ctx, topic, filers[topic]...)
 	}
 	require.EqualValues(t, start, s.dump(ctx, s.broker, plain)[0].Offset)
 	for name, app := range apps {
-		tally := foreign.TallyOf(got(app.In, writers[app.In]...), valuesOf(s.dump(ctx, s.broker, app.Out)))
+		tally := foreign.TallyOf(handledValues(app.In, writers[app.In]...), valuesOf(s.dump(ctx, s.broker, app.Out)))
 		if name == "connect" && slices.Equal(tally.Repeated, repeated) {
 			tally.Repeated = nil
 		}
@@ -341,7 +343,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 		n, _ := strconv.Atoi(found[1])
 		restored += n
 	}
-	total := len(got(plain, writers[plain]...))
+	total := len(handledValues(plain, writers[plain]...))
 	t.Logf("Streams restored %d of %d records", restored, total)
 	require.LessOrEqual(t, restored, total-stored)
 }

@@ -15,7 +15,7 @@ import (
 // The tests share both clusters and the ledger. Each has its own topics, and runs its own Lockstep.
 var (
 	kafka  testkafka.Pair
-	binary = e2e.Binary{Unstamped: true}
+	binary = e2e.Binary{WithoutCommit: true}
 )
 
 func TestMain(m *testing.M) {
@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func between(src, dst *testkafka.Cluster) Stage {
-	return Stage{
+func between(src, dst *testkafka.Cluster) Env {
+	return Env{
 		program: &binary,
 		Setup: e2e.Setup{
 			Older:                e2e.WithoutFront,
@@ -45,7 +45,7 @@ func between(src, dst *testkafka.Cluster) Stage {
 }
 
 // newSite stands between the shared clusters.
-func newSite(t *testing.T, topics string) (context.Context, *site) {
-	ctx, s, _ := siteOn(t, between(kafka.Source(t), kafka.Destination(t)), topics, 1)
+func newSite(t *testing.T, topics string) (context.Context, *migration) {
+	ctx, s, _ := newMigration(t, between(kafka.Source(t), kafka.Destination(t)), topics, 1)
 	return ctx, s
 }

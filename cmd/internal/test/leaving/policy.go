@@ -13,11 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// BothPolicies gives the destination Confluent Cloud's rule: no topic goes from delete to both policies at once. For a
-// while it also lets one of the topics not leave delete at all. It needs fake clusters.
-func BothPolicies(t testing.TB, on Stage) {
+// BothPolicies tests a detach on a destination with Confluent Cloud's rule: a topic's cleanup.policy can't change from "delete" straight to
+// "compact,delete". For a while, one of the topics can't change from "delete" to any other policy. The test needs fake clusters.
+func BothPolicies(t testing.TB, on Env) {
 	const passing, stuck = "policy-passing", "policy-stuck"
-	ctx, s, _ := newFilledSite(t, on, "policy-.*", 1)
+	ctx, s, _ := newFilledMigration(t, on, "policy-.*", 1)
 	for _, topic := range []string{passing, stuck} {
 		require.NoError(t, content.CreateTopic(ctx, s.source, topic, 1, map[string]string{"cleanup.policy": "compact,delete"}))
 		s.write(ctx, s.source, topic, 0, 10)
@@ -39,11 +39,11 @@ func BothPolicies(t testing.TB, on Stage) {
 	forbidden := func(topic string, policy *string) bool {
 		switch {
 		case policies[topic] != "delete" || *policy == "delete":
-			return false // The rule is only about a topic that leaves delete.
+			return false // The rule applies only when the policy changes from "delete" to something else.
 		case *policy != "compact":
-			return true // It would get both policies at once.
+			return true // The topic would get both policies at once.
 		}
-		return topic == stuck && frozen // For a while, this topic may not even go to compact.
+		return topic == stuck && frozen // For a while, this topic may not even change to "compact".
 	}
 	on.fake.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		mu.Lock()
@@ -74,7 +74,7 @@ func BothPolicies(t testing.TB, on Stage) {
 	require.Equal(t, before, s.configs(ctx, passing))
 	require.Len(t, s.dump(ctx, s.broker, passing), 5)
 
-	s.refused(ctx, "producers wait until the topic has cleanup.policy=compact,delete", "--rewrite", "--topic", stuck)
+	s.requireRefused(ctx, "producers wait until the topic has cleanup.policy=compact,delete", "--rewrite", "--topic", stuck)
 	freeze(false)
 	require.NoError(t, content.SetConfig(ctx, s.broker, stuck, "cleanup.policy", "compact"))
 	freeze(true)

@@ -16,10 +16,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// OffsetsComeBack gives one topic a batch twice and one a record past Lockstep, and leaves one as it is.
-func OffsetsComeBack(t testing.TB, on Stage) {
+// OffsetsComeBack tests that `lockstep recopy` gives a copy the source's offsets at the brokers again. One copy gets a duplicate batch, one
+// gets a record that bypasses Lockstep, and the third stays intact.
+func OffsetsComeBack(t testing.TB, on Env) {
 	const twice, foreign, sound = "shift-twice", "shift-foreign", "shift-sound"
-	ctx, s, _ := newFilledSite(t, on, "shift-.*", 1)
+	ctx, s, _ := newFilledMigration(t, on, "shift-.*", 1)
 	topics := []string{twice, foreign, sound}
 	for _, topic := range topics {
 		s.createAt(ctx, topic, 1, 1000)
@@ -27,7 +28,7 @@ func OffsetsComeBack(t testing.TB, on Stage) {
 	}
 	require.NoError(t, kadm.NewClient(s.client(s.source)).CommitAllOffsets(ctx, "shift-app", offsetAt(twice, 1005, -1)))
 	s.l.Launch()
-	s.sameAtBrokers(ctx, topics...)
+	s.awaitSameOffsets(ctx, topics...)
 	s.repeatLastBatch(ctx, twice)
 	s.write(ctx, s.broker, foreign, 500, 501)
 	for _, topic := range topics {
@@ -63,7 +64,7 @@ func OffsetsComeBack(t testing.TB, on Stage) {
 	_, code = s.l.CLI(ctx, "recopy", "--topic", foreign, "--discard-local")
 	require.Zero(t, code)
 
-	s.sameAtBrokers(ctx, topics...)
+	s.awaitSameOffsets(ctx, topics...)
 	s.until(ctx, "the group has its offset again", func() bool {
 		all, _ := s.adm.FetchOffsets(ctx, "shift-app")
 		return all[twice][0].At == 1005
@@ -75,7 +76,7 @@ func OffsetsComeBack(t testing.TB, on Stage) {
 	s.l.Verb(ctx, nil, "stop", "--topic", twice)
 	require.Equal(t, []int64{0}, s.detach(ctx, 0, "--topic", twice)[0].SameFrom)
 
-	// No flag deletes a copy that may be the last one.
+	// Whatever its flags, recopy must not delete a copy that may be the only one left.
 	refused := func(topic, why string) {
 		said, code := s.l.CLI(ctx, "recopy", "--topic", topic, "--discard-local")
 		require.Equal(t, 1, code)
@@ -91,7 +92,7 @@ func OffsetsComeBack(t testing.TB, on Stage) {
 	refused(sound, "the source has another topic of that name")
 }
 
-func (s *site) sameAtBrokers(ctx context.Context, topics ...string) {
+func (s *migration) awaitSameOffsets(ctx context.Context, topics ...string) {
 	s.Helper()
 	for _, topic := range topics {
 		want := s.dump(ctx, s.source, topic)
@@ -107,8 +108,8 @@ func (s *site) sameAtBrokers(ctx context.Context, topics ...string) {
 	}
 }
 
-// repeatLastBatch appends a mirrored batch again, as a write does that lands late.
-func (s *site) repeatLastBatch(ctx context.Context, topic string) {
+// repeatLastBatch appends the last mirrored batch to the destination's log a second time, as a delayed write of the mirror would.
+func (s *migration) repeatLastBatch(ctx context.Context, topic string) {
 	s.Helper()
 	broker, target, err := ask.Leader(ctx, s.client(s.broker), topic, 0)
 	require.NoError(s, err)

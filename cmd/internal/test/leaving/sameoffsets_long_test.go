@@ -14,7 +14,7 @@ import (
 )
 
 // realClusters are not the shared ones, because status speaks of all topics in the ledger.
-func realClusters(t *testing.T) Stage {
+func realClusters(t *testing.T) Env {
 	start := func(name string) *testkafka.Cluster {
 		return testkafka.Start(t, testkafka.Options{Name: name, Props: kafka.DestinationOptions.Props})
 	}
@@ -30,9 +30,9 @@ func TestSameOffsetsOnKafka(t *testing.T) {
 }
 
 // Brokers give a segment the age of its newest timestamp. Filler must not make records without one look old.
-func withoutATime(t *testing.T, on Stage) {
+func withoutATime(t *testing.T, on Env) {
 	const timeless, witness = "timeless-a", "timeless-witness"
-	ctx, s, _ := newFilledSite(t, on, timeless, 1)
+	ctx, s, _ := newFilledMigration(t, on, timeless, 1)
 	require.NoError(t, content.CreateTopic(ctx, s.source, timeless, 1, nil))
 	for _, value := range []string{"deleted", "kept"} {
 		_, err := content.Produce(ctx, s.source, timeless, 0, content.Batch(-1, "k", value))

@@ -20,43 +20,45 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// site is a migration: two clusters and a Lockstep.
-type site struct {
+// migration is the fixture of a detach test: a source, a destination, and a Lockstep instance that mirrors between them. Its methods write
+// and read records, and run commands.
+type migration struct {
 	testing.TB
 	l                     *e2e.Lockstep
-	source, proxy, broker string // addresses
+	source, proxy, broker string // the bootstrap addresses of the source, Lockstep and the destination
 	adm                   *kadm.Client
 }
 
-// siteOn prepares instances of Lockstep that mirror some topics. The site's own is the first of the fleet.
-func siteOn(t testing.TB, on Stage, topics string, instances int) (context.Context, *site, e2e.Fleet) {
+// newMigration prepares Lockstep instances that mirror the topics which match a pattern. The migration's own instance is the first of the
+// returned fleet.
+func newMigration(t testing.TB, on Env, topics string, instances int) (context.Context, *migration, e2e.Fleet) {
 	on.Include, on.Limits = []string{topics}, []string{"drain_timeout: 1s"}
 	fleet := e2e.PrepareFleet(t, on.program, on.Setup, instances)
-	s := &site{TB: t, l: fleet[0], source: on.SourceBootstrap, proxy: fleet[0].Bootstrap(), broker: on.DestinationBootstrap}
+	s := &migration{TB: t, l: fleet[0], source: on.SourceBootstrap, proxy: fleet[0].Bootstrap(), broker: on.DestinationBootstrap}
 	s.adm = kadm.NewClient(s.client(s.broker))
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	t.Cleanup(cancel)
 	return ctx, s, fleet
 }
 
-// newFilledSite is siteOn with same_offsets.
-func newFilledSite(t testing.TB, on Stage, topics string, instances int) (context.Context, *site, e2e.Fleet) {
+// newFilledMigration is like newMigration, but turns same_offsets on.
+func newFilledMigration(t testing.TB, on Env, topics string, instances int) (context.Context, *migration, e2e.Fleet) {
 	on.Mirror = append(on.Mirror, "same_offsets: {enabled: true, room: 200000}")
-	return siteOn(t, on, topics, instances)
+	return newMigration(t, on, topics, instances)
 }
 
-func (s *site) client(at string, opts ...kgo.Opt) *kgo.Client {
+func (s *migration) client(at string, opts ...kgo.Opt) *kgo.Client {
 	return fakekafka.ClientAt(s.TB, []string{at},
 		append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))...)
 }
 
-func (s *site) until(ctx context.Context, what string, ok func() bool) {
+func (s *migration) until(ctx context.Context, what string, ok func() bool) {
 	s.Helper()
 	await.Poll{Every: 100 * time.Millisecond}.Until(ctx, s, what, ok)
 }
 
-// write appends one batch, whose keys and values are the numbers from first up to end. It returns the batch's offset.
-func (s *site) write(ctx context.Context, at, topic string, first, end int) int64 {
+// write appends one batch, whose keys and values are the numbers from first to end-1. It returns the batch's base offset.
+func (s *migration) write(ctx context.Context, at, topic string, first, end int) int64 {
 	s.Helper()
 	var kvs []string
 	for i := first; i < end; i++ {
@@ -67,8 +69,9 @@ func (s *site) write(ctx context.Context, at, topic string, first, end int) int6
 	return base
 }
 
-// create makes a source topic with the records 1000 to 1009 at these offsets. The brokers will have them at 0 to 9.
-func (s *site) create(ctx context.Context, topic string) {
+// create creates a source topic that has only the records at the offsets 1000 to 1009. The destination's brokers will store them at the
+// offsets 0 to 9.
+func (s *migration) create(ctx context.Context, topic string) {
 	s.Helper()
 	require.NoError(s, content.CreateTopic(ctx, s.source, topic, 1, nil))
 	s.write(ctx, s.source, topic, 0, 1000)
@@ -76,8 +79,8 @@ func (s *site) create(ctx context.Context, topic string) {
 	require.NoError(s, content.DeleteRecords(ctx, s.source, topic, 0, 1000))
 }
 
-// migrate starts Lockstep, mirrors the topics and stops them.
-func (s *site) migrate(ctx context.Context, topics ...string) {
+// migrate starts Lockstep, waits until it mirrors the topics, and fails them over.
+func (s *migration) migrate(ctx context.Context, topics ...string) {
 	s.Helper()
 	s.l.Launch()
 	args := []string{"stop", "--timeout", "5m"}
@@ -88,8 +91,8 @@ func (s *site) migrate(ctx context.Context, topics ...string) {
 	s.l.Verb(ctx, nil, args...)
 }
 
-// detach runs the command and expects an exit code.
-func (s *site) detach(ctx context.Context, code int, args ...string) []*detach.Report {
+// detach runs `lockstep detach`, checks its exit code, and returns the report for each topic.
+func (s *migration) detach(ctx context.Context, code int, args ...string) []*detach.Report {
 	s.Helper()
 	out, got := s.l.CLI(ctx, append([]string{"detach", "--json"}, args...)...)
 	require.Equal(s, code, got)
@@ -98,22 +101,22 @@ func (s *site) detach(ctx context.Context, code int, args ...string) []*detach.R
 	return result.Topics
 }
 
-// refused expects exactly one obstacle.
-func (s *site) refused(ctx context.Context, why string, args ...string) {
+// requireRefused checks that `lockstep detach` fails with exactly one obstacle, whose text contains why.
+func (s *migration) requireRefused(ctx context.Context, why string, args ...string) {
 	s.Helper()
 	obstacles := s.detach(ctx, 1, args...)[0].Obstacles
 	require.Len(s, obstacles, 1)
 	require.Contains(s, obstacles[0], why)
 }
 
-func (s *site) dump(ctx context.Context, at, topic string) []oracle.Rec {
+func (s *migration) dump(ctx context.Context, at, topic string) []oracle.Rec {
 	s.Helper()
 	recs, err := oracle.Dump(ctx, at, topic, 0, oracle.ReadCommitted)
 	require.NoError(s, err, topic)
 	return recs
 }
 
-// contents leaves out what a detach is allowed to change.
+// contents returns the records without the fields that a detach may change: offset, leader epoch and timestamp type.
 func contents(recs []oracle.Rec) []oracle.Rec {
 	recs = slices.Clone(recs)
 	for i := range recs {
@@ -122,24 +125,24 @@ func contents(recs []oracle.Rec) []oracle.Rec {
 	return recs
 }
 
-func from(recs []oracle.Rec, offset int64) []oracle.Rec {
+func recordsFrom(recs []oracle.Rec, offset int64) []oracle.Rec {
 	i, _ := slices.BinarySearchFunc(recs, offset, func(r oracle.Rec, o int64) int { return int(r.Offset - o) })
 	return recs[i:]
 }
 
-// streamsTime is the metadata of a commit of Kafka Streams.
-const streamsTime = "AgAAAZ8AAAAA"
+// streamsMetadata is commit metadata as Kafka Streams writes it.
+const streamsMetadata = "AgAAAZ8AAAAA"
 
 func offsetAt(topic string, at int64, epoch int32) kadm.Offsets {
-	return kadm.Offsets{topic: {0: {Topic: topic, At: at, LeaderEpoch: epoch, Metadata: streamsTime}}}
+	return kadm.Offsets{topic: {0: {Topic: topic, At: at, LeaderEpoch: epoch, Metadata: streamsMetadata}}}
 }
 
-func (s *site) commit(ctx context.Context, group, topic string, at int64, epoch int32) {
+func (s *migration) commit(ctx context.Context, group, topic string, at int64, epoch int32) {
 	s.Helper()
 	require.NoError(s, s.adm.CommitAllOffsets(ctx, group, offsetAt(topic, at, epoch)))
 }
 
-func (s *site) committed(ctx context.Context, group, topic string) kadm.Offset {
+func (s *migration) committed(ctx context.Context, group, topic string) kadm.Offset {
 	s.Helper()
 	all, err := s.adm.FetchOffsets(ctx, group)
 	require.NoError(s, err)
@@ -147,7 +150,7 @@ func (s *site) committed(ctx context.Context, group, topic string) kadm.Offset {
 	return kadm.Offset{At: o.At, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata}
 }
 
-func (s *site) configs(ctx context.Context, topic string) map[string]string {
+func (s *migration) configs(ctx context.Context, topic string) map[string]string {
 	all, err := s.adm.DescribeTopicConfigs(ctx, topic)
 	require.NoError(s, err)
 	out := map[string]string{}

@@ -8,7 +8,7 @@ import (
 )
 
 // each runs a subtest for each topic, several at a time, because they mostly wait for the brokers.
-func (s *site) each(what string, topics []string, f func(s *site, n int, topic string)) {
+func (s *migration) each(what string, topics []string, f func(s *migration, n int, topic string)) {
 	s.Helper()
 	var wg sync.WaitGroup
 	turns := make(chan struct{}, 10)

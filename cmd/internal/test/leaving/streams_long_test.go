@@ -27,7 +27,7 @@ import (
 //
 //	in.txt → Connect → app-lines          app-in → Streams → app-out          app-in → Connect → out.txt
 type apps struct {
-	*site
+	*migration
 	dir, classPath, rest string
 }
 
@@ -56,17 +56,17 @@ func TestStreamsAndConnectGoOn(t *testing.T) {
 		groups, err := s.adm.ListGroups(ctx)
 		return err == nil && groups["app-count"].State == "Empty"
 	})
-	require.Empty(t, s.named(ctx, "--regex", "app-.*", "--rewrite"), "the metadata of Kafka Streams holds no offsets")
+	require.Empty(t, s.waitingGroups(ctx, "--regex", "app-.*", "--rewrite"), "the metadata of Kafka Streams holds no offsets")
 	s.l.Stop()
 	s.write(ctx, s.broker, "app-in", 1020, 1025)
 	a.work(ctx, s.broker, 1025, func() {})
 }
 
-func newApps(ctx context.Context, s *site) *apps {
+func newApps(ctx context.Context, s *migration) *apps {
 	ports, err := testkafka.ReservePorts(1)
 	require.NoError(s, err)
 	s.Cleanup(ports.Release)
-	a := &apps{site: s, dir: s.TempDir(), rest: "http://" + ports.Addr(0)}
+	a := &apps{migration: s, dir: s.TempDir(), rest: "http://" + ports.Addr(0)}
 	libs, err := testkafka.Libs(ctx, testkafka.DefaultVersion)
 	require.NoError(s, err)
 	a.classPath, err = clients.WithJars(ctx, libs, "kafka-streams", "connect-file")

@@ -85,7 +85,7 @@ func TestEveryLibraryReachesTheEnd(t *testing.T) {
 		for topic := range ends {
 			l.WaitSourceEnd(ctx, topic, 0)
 		}
-		return l.Copy()
+		return l.CopyAddr()
 	}
 	read("mirroring", copied())
 
@@ -105,5 +105,5 @@ func TestEveryLibraryReachesTheEnd(t *testing.T) {
 	for topic := range ends {
 		l.WaitState(ctx, topic, 1, "MIRRORING")
 	}
-	read("mirrored again", l.Copy())
+	read("mirrored again", l.CopyAddr())
 }

@@ -76,7 +76,7 @@ func TestLibrariesOutliveATrialOfTheirLogins(t *testing.T) {
 			s.play(ctx, "accepted trial", func() { s.proves(ctx, e2e.Standby) })
 			if !t.Failed() { // otherwise the wait for a yes would hide how the clients have fared
 				s.planned(ctx, theSwitch, "--to standby")
-				s.inspect = s.survivor.Look(s.survivor.cluster)
+				s.inspect = s.survivor.ReadAddr(s.survivor.cluster)
 				s.survivor.WaitSwitchable(ctx, "--to", e2e.Primary)
 				s.play(ctx, "way back's trial", func() { s.proves(ctx, e2e.Primary) })
 			}

@@ -40,7 +40,7 @@ func TestLibrariesWithSwappedLogins(t *testing.T) {
 			r.keepsNoSecret(ctx, l, at[:]...)
 			s.play(ctx, "start of zero loss", func() { r.protect(ctx, l) })
 			s.lose(ctx, lostProtected, allProtected)
-			s.inspect = l.Look(at[1].cluster)
+			s.inspect = l.ReadAddr(at[1].cluster)
 			s.end(ctx)
 
 			t.Log("\n" + s.judge())
@@ -64,7 +64,7 @@ func TestLibrariesWithSwappedLoginsLeaveAnOlderCluster(t *testing.T) {
 	s.planned(ctx, theSwitch, "--to standby")
 	assert.NotContains(t, r.closedFor(ctx, l), "broker_login_failed")
 	s.play(ctx, onlyInstance, func() { s.lostAt = time.Now(); l.Restart() })
-	s.inspect = l.Look(at[1].cluster)
+	s.inspect = l.ReadAddr(at[1].cluster)
 	s.end(ctx)
 
 	t.Log("\n" + s.judge())
@@ -94,7 +94,7 @@ func TestSlowLoginsCostNoConsumerItsGroup(t *testing.T) {
 	delay.Store(int64(5 * time.Second))
 	s.planned(ctx, theSwitch, "--to standby")
 	s.play(ctx, "end of the wait for clients", func() { backoff.Sleep(ctx, 30*time.Second) })
-	s.inspect = l.Look(at[1].cluster)
+	s.inspect = l.ReadAddr(at[1].cluster)
 	s.end(ctx)
 	t.Log("\n" + s.judge())
 }

@@ -8,12 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// act is what a client or an administrator does. It returns when the cluster shows the effect.
-type act func(context.Context, *client) error
+// action is one operation of a Kafka client or an administrator, such as writing records or creating a topic. The test performs each action
+// through Lockstep and on a plain cluster, and compares the results. An action returns when its effect is visible on the cluster.
+type action func(context.Context, *client) error
 
 const (
-	brokerWait = 30_000 // in milliseconds
-	// oddGroup stands for a group whose name is hard to match, to print and to quote.
+	brokerTimeoutMillis = 30_000
+	// oddGroup is the word that histories use for a group whose real name is hard to match, to print and to quote.
 	oddGroup = "odd"
 )
 
@@ -26,18 +27,18 @@ func groupName(word string) string {
 
 var errNoEffect = errors.New("it was accepted, but has no effect")
 
-// shows waits until a topic has at least n partitions that answer, or for n = 0 until it is gone. A real broker learns
-// of a change a moment after the controller has confirmed it.
-func (c *client) shows(ctx context.Context, topic string, n int) error {
+// awaitPartitions waits until a topic has at least n partitions for which ListOffsets succeeds. For n = 0, it waits until the topic is
+// gone. The wait is needed because a real broker learns of a change a moment after the controller has confirmed it.
+func (c *client) awaitPartitions(ctx context.Context, topic string, n int) error {
 	return poll(ctx, func() error {
 		all, err := c.topics(ctx)
 		switch have := len(all[topic].Partitions); {
 		case err != nil:
 			return err
 		case have < n:
-			return errNoEffect // The new partitions don't show yet.
+			return errNoEffect // The Metadata response doesn't list the new partitions yet.
 		case n == 0 && have > 0:
-			return errNoEffect // The deleted topic still shows.
+			return errNoEffect // The Metadata response still lists the deleted topic.
 		case n > 0:
 			_, err = c.offsets(ctx, map[string]int{topic: n}, latest, 0)
 		}
@@ -45,33 +46,33 @@ func (c *client) shows(ctx context.Context, topic string, n int) error {
 	})
 }
 
-func createTopic(topic string, partitions int) act {
+func createTopic(topic string, partitions int) action {
 	return func(ctx context.Context, c *client) error {
-		req := &kmsg.CreateTopicsRequest{TimeoutMillis: brokerWait, Topics: []kmsg.CreateTopicsRequestTopic{
+		req := &kmsg.CreateTopicsRequest{TimeoutMillis: brokerTimeoutMillis, Topics: []kmsg.CreateTopicsRequestTopic{
 			{Topic: topic, NumPartitions: int32(partitions), ReplicationFactor: 1},
 		}}
-		if _, err := ask(ctx, c, req, 7, func(r *kmsg.CreateTopicsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
+		if _, err := request(ctx, c, req, 7, func(r *kmsg.CreateTopicsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
 			return err
 		}
-		return c.shows(ctx, topic, partitions)
+		return c.awaitPartitions(ctx, topic, partitions)
 	}
 }
 
-func deleteTopic(topic string) act {
+func deleteTopic(topic string) action {
 	return func(ctx context.Context, c *client) error {
 		req := &kmsg.DeleteTopicsRequest{
-			TimeoutMillis: brokerWait,
+			TimeoutMillis: brokerTimeoutMillis,
 			TopicNames:    []string{topic},
 			Topics:        []kmsg.DeleteTopicsRequestTopic{{Topic: &topic}},
 		}
-		if _, err := ask(ctx, c, req, 6, func(r *kmsg.DeleteTopicsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
+		if _, err := request(ctx, c, req, 6, func(r *kmsg.DeleteTopicsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
 			return err
 		}
-		return c.shows(ctx, topic, 0)
+		return c.awaitPartitions(ctx, topic, 0)
 	}
 }
 
-func growTopic(topic string) act {
+func growTopic(topic string) action {
 	return func(ctx context.Context, c *client) error {
 		t, err := c.topic(ctx, topic, 0)
 		if err != nil {
@@ -79,18 +80,18 @@ func growTopic(topic string) act {
 		}
 		n := len(t.Partitions) + 1
 		req := &kmsg.CreatePartitionsRequest{
-			TimeoutMillis: brokerWait,
+			TimeoutMillis: brokerTimeoutMillis,
 			Topics:        []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: int32(n)}},
 		}
-		if _, err := ask(ctx, c, req, 3, func(r *kmsg.CreatePartitionsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
+		if _, err := request(ctx, c, req, 3, func(r *kmsg.CreatePartitionsResponse) []int16 { return []int16{r.Topics[0].ErrorCode} }); err != nil {
 			return err
 		}
-		return c.shows(ctx, topic, n)
+		return c.awaitPartitions(ctx, topic, n)
 	}
 }
 
-// setConfig takes key=value, and removes the key if the value is empty.
-func setConfig(topic, setting string) act {
+// setConfig returns an action that sets a topic config, given as key=value. If the value is empty, the action removes the key.
+func setConfig(topic, setting string) action {
 	key, value, _ := strings.Cut(setting, "=")
 	change := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: &value}
 	if value == "" {
@@ -104,7 +105,7 @@ func setConfig(topic, setting string) act {
 				Configs:      []kmsg.IncrementalAlterConfigsRequestResourceConfig{change},
 			},
 		}}
-		if _, err := ask(ctx, c, req, 1, func(r *kmsg.IncrementalAlterConfigsResponse) []int16 { return []int16{r.Resources[0].ErrorCode} }); err != nil {
+		if _, err := request(ctx, c, req, 1, func(r *kmsg.IncrementalAlterConfigsResponse) []int16 { return []int16{r.Resources[0].ErrorCode} }); err != nil {
 			return err
 		}
 		return poll(ctx, func() error {
@@ -112,9 +113,9 @@ func setConfig(topic, setting string) act {
 			switch got := configs[topic][key]; {
 			case err != nil:
 				return err
-			case got.own != (value != ""):
-				return errNoEffect // The topic doesn't have the key yet, or still has the one that was removed.
-			case got.own && got.value != value:
+			case got.setOnTopic != (value != ""):
+				return errNoEffect // The topic doesn't have the new key yet, or still has the removed key.
+			case got.setOnTopic && got.value != value:
 				return errNoEffect // The key still has its former value.
 			}
 			return nil
@@ -122,12 +123,12 @@ func setConfig(topic, setting string) act {
 	}
 }
 
-func deleteRecords(topic string, partition int32, before int64) act {
+func deleteRecords(topic string, partition int32, before int64) action {
 	return func(ctx context.Context, c *client) error {
-		req := &kmsg.DeleteRecordsRequest{TimeoutMillis: brokerWait, Topics: []kmsg.DeleteRecordsRequestTopic{
+		req := &kmsg.DeleteRecordsRequest{TimeoutMillis: brokerTimeoutMillis, Topics: []kmsg.DeleteRecordsRequestTopic{
 			{Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: partition, Offset: before}}},
 		}}
-		resp, err := ask(ctx, c, req, 2, func(r *kmsg.DeleteRecordsResponse) []int16 {
+		resp, err := request(ctx, c, req, 2, func(r *kmsg.DeleteRecordsResponse) []int16 {
 			return []int16{r.Topics[0].Partitions[0].ErrorCode}
 		})
 		if err != nil {
@@ -137,8 +138,9 @@ func deleteRecords(topic string, partition int32, before int64) act {
 	}
 }
 
-// commitOffset commits as a consumer does, with the leader epoch of the last batch that it has read, or as a tool does.
-func commitOffset(k groupKey, offset int64, asConsumer bool) act {
+// commitOffset returns an action that commits a group's offset. With asConsumer, the commit carries the leader epoch of the last batch
+// before the offset, as a consumer's commit does. Otherwise the commit has no leader epoch, like an admin tool's.
+func commitOffset(k offsetKey, offset int64, asConsumer bool) action {
 	return func(ctx context.Context, c *client) error {
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
 		p.Partition, p.Offset = k.partition, offset
@@ -149,7 +151,7 @@ func commitOffset(k groupKey, offset int64, asConsumer bool) act {
 			return setShareStart(ctx, c, k, offset)
 		}
 		if asConsumer {
-			v, err := c.lookWithout(ctx, blind{topic: func(name string) bool { return name != k.topic }})
+			v, err := c.takeSnapshotWithout(ctx, snapshotFilter{topic: func(name string) bool { return name != k.topic }})
 			if err != nil {
 				return err
 			}
@@ -162,21 +164,21 @@ func commitOffset(k groupKey, offset int64, asConsumer bool) act {
 		req := kmsg.NewPtrOffsetCommitRequest()
 		req.Group = k.group
 		req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
-		_, err := ask(ctx, c, req, 8, func(r *kmsg.OffsetCommitResponse) []int16 { return []int16{r.Topics[0].Partitions[0].ErrorCode} })
+		_, err := request(ctx, c, req, 8, func(r *kmsg.OffsetCommitResponse) []int16 { return []int16{r.Topics[0].Partitions[0].ErrorCode} })
 		return err
 	}
 }
 
-func deleteGroup(group string) act {
+func deleteGroup(group string) action {
 	return func(ctx context.Context, c *client) error {
-		_, err := ask(ctx, c, &kmsg.DeleteGroupsRequest{Groups: []string{group}}, 2, func(r *kmsg.DeleteGroupsResponse) []int16 {
+		_, err := request(ctx, c, &kmsg.DeleteGroupsRequest{Groups: []string{group}}, 2, func(r *kmsg.DeleteGroupsResponse) []int16 {
 			return []int16{r.Groups[0].ErrorCode}
 		})
 		return err
 	}
 }
 
-func deleteOffset(k groupKey) act {
+func deleteOffset(k offsetKey) action {
 	return func(ctx context.Context, c *client) error {
 		if isShare(k.group) {
 			return deleteShareStarts(ctx, c, k)
@@ -184,7 +186,7 @@ func deleteOffset(k groupKey) act {
 		req := &kmsg.OffsetDeleteRequest{Group: k.group, Topics: []kmsg.OffsetDeleteRequestTopic{
 			{Topic: k.topic, Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{Partition: k.partition}}},
 		}}
-		_, err := ask(ctx, c, req, 0, func(r *kmsg.OffsetDeleteResponse) []int16 {
+		_, err := request(ctx, c, req, 0, func(r *kmsg.OffsetDeleteResponse) []int16 {
 			if r.ErrorCode != 0 {
 				return []int16{r.ErrorCode}
 			}

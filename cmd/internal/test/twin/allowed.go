@@ -11,59 +11,63 @@ import (
 )
 
 // Allowed returns the differences that a client may find between a front and a plain cluster. They are the list in
-// docs/reference/limits.md, word for word. The comments say where the comparison lets each one pass.
+// docs/reference/limits.md, word for word. The comment on each difference says which code permits it.
 func Allowed() []string {
 	return []string{
-		// A view leaves these out. comparison.record ignores epochs, and run.steady checks that they never fall.
+		// A snapshot has none of these ids. comparison.sameRecord ignores leader epochs, and run.checkIDsAndEpochs checks that they never
+		// fall.
 		"The ids of the cluster, the brokers and the producers change at a switch, and leader epochs rise.",
-		// The function internal leaves them out.
+		// Snapshots leave out the topics and groups for which isInternal is true.
 		"Lockstep's own topics and its group are listed, and [can only be read](#locksteps-own-topics).",
-		// client.read gives only committed records.
+		// client.read returns only committed records.
 		"Aborted records are not copied, and records may be grouped into other batches than on the source.",
-		// comparison.groups and run.deleteGroup
+		// comparison.compareGroups permits the raised offset, and run.deleteGroup permits the missing group.
 		"If a group's committed offset is below the log start offset, Lockstep may raise it to the log start offset on the other cluster. A group without committed offsets is not copied.",
-		// comparison.groups lets a start in a hole pass. The twin's share groups have no members, so the simulation checks the rest.
+		// comparison.compareGroups permits a start offset that has moved within a hole. This package's share groups have no members, so
+		// package sim checks the other statements.
 		"A share group [gets some records again](groups.md#share-groups) after a switch, and its delivery counts begin anew. If you query the group's start offset and no record has that offset, you may get the next record's offset. You can't set the start offset beyond the log end offset. The group's reported lag may be wrong where the log contains [records that Lockstep hides](terms.md#records).",
-		// run.dropKept
+		// run.deleteReappeared deletes such a topic again.
 		"A topic that was deleted before a switch reappears after the switch, because its copy still exists. To prevent that, set [`topics.delete_after`](topics.md#deleted-topics) and send your deletions through Lockstep. The switch warns you if a topic will reappear. If you have created a new topic with the deleted topic's name, Lockstep refuses to switch.",
-		// The function deletable keeps histories from doing that.
+		// The function deletable keeps histories from deleting all groups at once.
 		"If [many groups are deleted at once](topics.md#a-source-that-has-lost-much), the other cluster keeps their offsets, and `lockstep status` says so.",
-		// run.arrived
+		// run.checkAfterSwitch runs the command that sets the offsets back.
 		"If somebody has committed higher offsets for a group on the destination than on the source, the group resumes at the higher offsets after a switch. For example, a group at 100 on the source and at 150 on the destination skips 50 records. The switch's output says how to set the offsets back.",
-		// run.refusesCompaction
+		// run.refusesCompaction permits this refusal.
 		"A topic's log can contain records that Lockstep hides from clients, such as a batch that was written twice. If such records lie between visible records, you can't turn compaction on for the topic after a failover. First remove them with [`lockstep detach --rewrite`](../how-to/detach.md#what-readers-at-the-brokers-get).",
-		// run.lose
+		// run.lose checks these bounds on the loss.
 		"When the source is lost, its last changes are lost too. `lockstep status` shows how many seconds of changes you could lose. Topics with `zero_loss` keep every record that was " +
 			"acknowledged or read, within [their own limits](../how-to/zero-loss.md#limits).",
-		// The twin's commits have no member, so the simulation's pipelines check this.
+		// This package commits offsets without joining a group, so the pipelines in package sim check this difference.
 		"After a failover, a consumer's commits are [acknowledged and not stored](clients.md#through-a-failover) until it has joined its group again.",
 	}
 }
 
-// comparison collects the differences between a view of Lockstep and one of the plain cluster.
+// comparison collects the differences between two snapshots of topics and groups: one read through Lockstep, and one read from the plain
+// cluster that serves as the test's reference.
 type comparison struct {
-	got, want view
-	// appended holds the times at which the cluster behind got has said that it appended each value.
+	got, want snapshot
+	// appended holds, for each record value, the LogAppendTime in the Produce response from the cluster behind got.
 	appended map[string]int64
-	// copy says that got is a running mirror. That has configs of its own, and may not count the last markers of a log yet.
-	copy bool
-	// unseen has the topics whose newest partitions a copy may lack.
-	unseen     map[string]change
-	onlyConfig string // see Options
+	// isCopy is true if got is a copy that is still being mirrored. Such a copy has its own topic configs, and its end offsets may not
+	// include the last transaction markers yet.
+	isCopy bool
+	// unseen holds the recently changed topics, whose newest partitions may be missing from a copy.
+	unseen     map[string]topicChange
+	onlyConfig string // if set, the only topic config that is compared
 	excuse     func(what string)
 
-	kind  string // of the first difference
+	kind  string // the kind of the first difference, or "" if there is none
 	lines []string
 }
 
-func (c *comparison) differ(kind, format string, a ...any) {
+func (c *comparison) addDifference(kind, format string, a ...any) {
 	if c.kind == "" {
 		c.kind = kind
 	}
 	c.lines = append(c.lines, fmt.Sprintf(format, a...))
 }
 
-// fault returns nil if nothing differs.
+// fault returns an error that lists the differences, or nil if there are none.
 func (c *comparison) fault(when string) error {
 	if c.kind == "" {
 		return nil
@@ -71,21 +75,22 @@ func (c *comparison) fault(when string) error {
 	return plot.Faultf(when+": "+c.kind, "%s", strings.Join(c.lines[:min(len(c.lines), 12)], "\n"))
 }
 
-// all compares everything.
-func (c *comparison) all() *comparison {
+// compareAll compares the topics, the groups' offsets and the topic configs.
+func (c *comparison) compareAll() *comparison {
 	for _, name := range union(c.got.topics, c.want.topics) {
-		c.topic(name)
+		c.compareTopic(name)
 	}
-	c.groups()
+	c.compareGroups()
 	for _, name := range union(c.got.topics, c.want.topics) {
-		if !c.copy && c.got.has(name, 0) && c.want.has(name, 0) {
-			c.configs(name)
+		if !c.isCopy && c.got.has(name, 0) && c.want.has(name, 0) {
+			c.compareConfigs(name)
 		}
 	}
 	return c
 }
 
-// tooNew reports whether a partition is missing that no verdict has to cover yet. All that a copy does show must be right.
+// tooNew reports whether a partition is missing from the copy, but is so new that no verdict has to cover it yet. The partitions that the
+// copy does have must still be correct.
 func (c *comparison) tooNew(topic string, partition int32) bool {
 	u, ok := c.unseen[topic]
 	return ok && int(partition) >= u.intact && c.want.has(topic, partition) && !c.got.has(topic, partition)
@@ -95,41 +100,41 @@ func union[V any](a, b map[string]V) []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b)))))
 }
 
-func (c *comparison) topic(name string) {
+func (c *comparison) compareTopic(name string) {
 	got, want := c.got.topics[name].partitions, c.want.topics[name].partitions
 	switch {
 	case c.tooNew(name, int32(len(got))):
 		c.excuse("a green copy lacks a partition that is newer than the last refresh")
 	case len(want) == 0:
-		c.differ("a deleted topic exists", "topic %s exists, but was deleted", name)
+		c.addDifference("a deleted topic exists", "topic %s exists, but was deleted", name)
 	case len(got) == 0:
-		c.differ("a topic is missing", "topic %s is missing", name)
+		c.addDifference("a topic is missing", "topic %s is missing", name)
 	case len(got) != len(want):
-		c.differ("partitions differ", "topic %s has %d partitions instead of %d", name, len(got), len(want))
+		c.addDifference("partitions differ", "topic %s has %d partitions instead of %d", name, len(got), len(want))
 	}
 	for i := range min(len(got), len(want)) {
 		g := got[i]
 		w := want[i]
 		where := fmt.Sprintf("%s-%d", name, i)
-		c.records(where, slices.DeleteFunc(slices.Clone(g.records), func(r oracle.Rec) bool { return r.Offset < w.start }), w.records)
+		c.compareRecords(where, slices.DeleteFunc(slices.Clone(g.records), func(r oracle.Rec) bool { return r.Offset < w.start }), w.records)
 		if g.start != w.start {
-			c.differ("starts differ", "%s starts at %d instead of %d", where, g.start, w.start)
+			c.addDifference("starts differ", "%s starts at %d instead of %d", where, g.start, w.start)
 		}
-		if !c.copy && (g.end != w.end || g.stable != w.stable) {
-			c.differ("ends differ", "%s ends at %d and is stable up to %d, instead of %d and %d", where, g.end, g.stable, w.end, w.stable)
+		if !c.isCopy && (g.end != w.end || g.stable != w.stable) {
+			c.addDifference("ends differ", "%s ends at %d and is stable up to %d, instead of %d and %d", where, g.end, g.stable, w.end, w.stable)
 		}
 	}
 }
 
-func (c *comparison) records(where string, got, want []oracle.Rec) {
+func (c *comparison) compareRecords(where string, got, want []oracle.Rec) {
 	for i := range max(len(got), len(want)) {
 		switch {
 		case i >= len(got):
-			c.differ("records are missing", "%s lacks %d records from %v on", where, len(want)-i, want[i])
+			c.addDifference("records are missing", "%s lacks %d records from %v on", where, len(want)-i, want[i])
 		case i >= len(want):
-			c.differ("records are invented", "%s has %d more records from %v on", where, len(got)-i, got[i])
-		case !c.record(got[i], want[i]):
-			c.differ("records differ", "%s has %v instead of %v", where, got[i], want[i])
+			c.addDifference("records are invented", "%s has %d more records from %v on", where, len(got)-i, got[i])
+		case !c.sameRecord(got[i], want[i]):
+			c.addDifference("records differ", "%s has %v instead of %v", where, got[i], want[i])
 		default:
 			continue
 		}
@@ -137,7 +142,7 @@ func (c *comparison) records(where string, got, want []oracle.Rec) {
 	}
 }
 
-func (c *comparison) record(got, want oracle.Rec) bool {
+func (c *comparison) sameRecord(got, want oracle.Rec) bool {
 	want.LeaderEpoch = got.LeaderEpoch
 	if want.TimestampType == oracle.LogAppendTime {
 		want.Timestamp = c.appended[string(want.Value)]
@@ -145,40 +150,41 @@ func (c *comparison) record(got, want oracle.Rec) bool {
 	return got.Equal(want)
 }
 
-func (c *comparison) configs(topic string) {
+func (c *comparison) compareConfigs(topic string) {
 	got, want := c.got.topics[topic].configs, c.want.topics[topic].configs
 	for _, key := range union(got, want) {
 		if got[key] != want[key] && (c.onlyConfig == "" || c.onlyConfig == key) {
-			c.differ("configs differ", "topic %s has %s=%v instead of %v", topic, key, got[key], want[key])
+			c.addDifference("configs differ", "topic %s has %s=%v instead of %v", topic, key, got[key], want[key])
 		}
 	}
 }
 
-func (c *comparison) groups() {
-	for _, k := range groupKeys(c.got, c.want) {
+func (c *comparison) compareGroups() {
+	for _, k := range offsetKeys(c.got, c.want) {
 		got, has := c.got.offsets[k]
 		want, should := c.want.offsets[k]
 		p := c.want.partition(k.topic, k.partition)
 		highest := max(want, p.start)
-		if c.copy {
+		if c.isCopy {
 			want = min(want, c.got.partition(k.topic, k.partition).end)
 		}
 		switch {
 		case c.tooNew(k.topic, k.partition):
 		case !should:
-			c.differ("a deleted offset exists", "%v is at %d, but has no offset", k, got)
+			c.addDifference("a deleted offset exists", "%v is at %d, but has no offset", k, got)
 		case !has:
-			c.differ("an offset is missing", "%v has no offset instead of %d", k, want)
+			c.addDifference("an offset is missing", "%v has no offset instead of %d", k, want)
 		case isShare(k.group) && got > highest && got <= p.end && !p.hasRecords(highest, got):
 			c.excuse("a share group's start in a hole is shown at the next record")
 		case got > highest:
-			c.differ("a group skips", "%v is at %d instead of %d", k, got, want)
-		case got < want && c.copy && !p.hasRecords(got, want): // it waits below the markers at the copy's end until the stop
+			c.addDifference("a group skips", "%v is at %d instead of %d", k, got, want)
+		case got < want && c.isCopy && !p.hasRecords(got, want):
+			// Until the failover, the copied offset stays below the transaction markers at the copy's end.
 		case got < want && isShare(k.group) && !p.hasRecords(got, p.end):
 			c.excuse("a share group's start in a hole at the log's end is shown below that hole")
 		case got < want:
-			c.differ("a group goes back", "%v is at %d instead of %d", k, got, want)
-		case got > want && !c.copy:
+			c.addDifference("a group goes back", "%v is at %d instead of %d", k, got, want)
+		case got > want && !c.isCopy:
 			c.excuse("an offset is raised to the log start")
 		}
 	}

@@ -9,32 +9,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// backAlone takes the way back without a peer, which carries only the groups' offsets. The clients stay if a gate names
-// a topic that really differs on the old cluster. Otherwise they go back, whatever the gates warn of, and nobody must
-// notice it.
-func (r *run) backAlone(ctx context.Context) error {
+// switchBackWithoutPeer switches back to an old cluster that has no Lockstep in front of it. Such a switch copies only the groups' offsets.
+// The clients stay on the new cluster if a gate mentions a topic that really differs on the old cluster. Otherwise they move back despite
+// any warnings, and must not notice the move.
+func (r *run) switchBackWithoutPeer(ctx context.Context) error {
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
-	apart, err := r.changedHere(ctx)
+	differing, err := r.topicsDifferingOnOld(ctx)
 	if err != nil {
 		return err
 	}
-	var rep report
+	var rep switchReport
 	if err := poll(ctx, func() error {
-		var g gates
+		var g gateResults
 		out := r.processes[first].shell(ctx, r.switchLine()+" --check")
 		if err := json.Unmarshal([]byte(out.stdout), &g); err != nil {
 			return plot.Final(plot.Faultf("the check gives no answer", "%v", out))
 		}
-		if stay, err := r.heed(g, apart); stay || err != nil {
+		if stay, err := r.shouldStay(g, differing); stay || err != nil {
 			return err
 		}
 		rep = r.trySwitch(ctx, r.switchLine())
 		if rep.Outcome == "switched" {
 			return nil
 		}
-		if r.strayed {
+		if r.unrepaired {
 			r.excuse("the way back fails after an act at the old brokers")
 			return nil
 		}
@@ -42,29 +42,29 @@ func (r *run) backAlone(ctx context.Context) error {
 			return plot.Final(plot.Faultf("the check says ready, but the way back is refused", "%s", rep.Why))
 		}
 		return plot.Faultf("the way back stays refused", "%s", rep.Why)
-	}); err != nil || r.over != "" {
+	}); err != nil || r.endReason != "" {
 		return err
 	}
 	switch {
 	case rep.Outcome != "switched":
-		return r.same(ctx, "after a switch that was given up")
-	case r.strayed:
-		r.over = "the clients are back on a cluster that was changed behind their backs"
+		return r.checkSame(ctx, "after a switch that was given up")
+	case r.unrepaired:
+		r.endReason = "the clients are back on a cluster that was changed behind their backs"
 		return nil
 	}
-	return r.arrived(ctx, rep)
+	return r.checkAfterSwitch(ctx, rep)
 }
 
-// changedHere returns the wave's topics that its clients would find changed on the old cluster.
-func (r *run) changedHere(ctx context.Context) (topics []string, _ error) {
-	old, err := r.lookAtBrokers(ctx, false)
+// topicsDifferingOnOld returns the current wave's topics that its clients would find changed on the old cluster.
+func (r *run) topicsDifferingOnOld(ctx context.Context) (topics []string, _ error) {
+	old, err := r.snapshotBrokers(ctx, false)
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range union(old.topics, r.now().topics) {
+	for _, name := range union(old.topics, r.expected().topics) {
 		c := r.compare(old)
-		c.topic(name)
-		c.configs(name)
+		c.compareTopic(name)
+		c.compareConfigs(name)
 		if r.owns(name) && (c.kind != "" || !r.isCurrent(old, name)) {
 			topics = append(topics, name)
 		}
@@ -72,15 +72,16 @@ func (r *run) changedHere(ctx context.Context) (topics []string, _ error) {
 	return topics, nil
 }
 
-// heed reports whether the gates give the clients a true reason to stay. A warning of one topic must not hide another
-// that the way back would change. A refusal may, because the gates end at it.
-func (r *run) heed(g gates, apart []string) (stay bool, _ error) {
-	unnamed, reason := slices.Clone(apart), ""
+// shouldStay reports whether a gate mentions one of the topics that really differ on the old cluster. If the gates only warn, they must
+// mention every such topic, or shouldStay returns a fault. A refusal may mention just one topic, because no further gates are checked after
+// a refusal.
+func (r *run) shouldStay(g gateResults, differing []string) (stay bool, _ error) {
+	unnamed, reason := slices.Clone(differing), ""
 	for _, one := range g.Gates {
 		named := func(topic string) bool { return strings.Contains(one.Text, topic) }
 		switch {
 		case one.Level == "ok":
-		case slices.ContainsFunc(apart, named):
+		case slices.ContainsFunc(differing, named):
 			r.Logf("the clients stay, because %s", one.Text)
 			unnamed, reason = slices.DeleteFunc(unnamed, named), one.Name
 		default:
@@ -91,7 +92,7 @@ func (r *run) heed(g gates, apart []string) (stay bool, _ error) {
 	if reason == "" {
 		return false, nil
 	}
-	if g.Ready && !r.strayed && len(unnamed) > 0 {
+	if g.Ready && !r.unrepaired && len(unnamed) > 0 {
 		return false, plot.Faultf("no gate names a change that the way back would undo",
 			"%s differs on the old cluster: %v", unnamed[0], g.Gates)
 	}

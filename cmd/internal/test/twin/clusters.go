@@ -14,18 +14,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Clusters are the addresses of three clusters with one broker each, the same defaults, and no topics or groups.
+// Clusters holds the addresses of the three clusters that a test run needs: the mirror's source, its destination, and a plain cluster
+// without Lockstep as the reference. Each cluster must have one broker, the same defaults, and no topics or groups.
 type Clusters struct {
 	// Old is the mirror's source, and New its destination. Plain has no Lockstep.
 	Old, New, Plain string
-	// Broker is the id of each one's broker.
+	// Broker is the id of the only broker, which is the same in all three clusters.
 	Broker int
 
-	real bool // they finish some acts after their answer
+	real bool // The brokers are real, so some requests take effect only after their response.
 }
 
-// fakes starts three clusters in this process. They end with the test.
-func fakes(t testing.TB) (c Clusters) {
+// startFakes starts three kfake clusters in this process. They are closed when the test ends.
+func startFakes(t testing.TB) (c Clusters) {
 	t.Helper()
 	for id, address := range map[string]*string{"old": &c.Old, "new": &c.New, "plain": &c.Plain} {
 		f, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.ClusterID(id))
@@ -54,11 +55,11 @@ func (c Clusters) wipe(ctx context.Context) error {
 	return nil
 }
 
-// wipe returns nil when it has found nothing to delete.
+// wipe deletes one cluster's topics and groups. It returns nil only if it found nothing to delete, so the caller must repeat the call.
 func wipe(ctx context.Context, cl *kgo.Client, address string) error {
 	adm, raw := kadm.NewClient(cl), &client{address: address}
 	defer raw.close()
-	all, err := raw.topics(ctx) // kadm would answer from its cache
+	all, err := raw.topics(ctx) // kadm would return cached metadata.
 	if err != nil {
 		return err
 	}
@@ -73,7 +74,7 @@ func wipe(ctx context.Context, cl *kgo.Client, address string) error {
 		return err
 	}
 	for name, g := range groups {
-		// A static member that was killed would hold its ledger partitions for a session timeout.
+		// A killed instance is a static member, and would keep its ledger partitions until its session timeout.
 		for _, m := range g.Members {
 			if m.InstanceID != nil {
 				if _, err := adm.LeaveGroup(ctx, kadm.LeaveGroup(name).InstanceIDs(*m.InstanceID)); err != nil && !errors.Is(err, kerr.UnknownMemberID) {

@@ -1,46 +1,44 @@
-// Package twin looks for the stories that nobody thought of. It does random acts of clients and administrators twice,
-// through a front and on a plain cluster. Between them it puts what happens to Lockstep: switches, restarts, crashes,
-// a stalled link, a lost source and acts at the bare brokers. It knows Lockstep only by its command line and its
-// ports, so it can try any release. It checks four things:
+// Package twin looks for bugs in sequences of events that nobody has thought of. It performs random actions of clients and administrators
+// twice: through a front, and on a plain cluster without Lockstep. Between the actions come switches, restarts, crashes, a stalled link, a
+// lost source, and actions that go straight to the brokers. The package uses only Lockstep's command line and ports, so it can test any
+// release. It checks four things:
 //
-//  1. No client can tell the front from the plain cluster, but for the differences in [Allowed].
-//  2. Green is true: a copy that is called ready is complete, and what a lost source takes with it was within the
-//     verdict and is named in the report.
-//  3. Advice works: a command that a message prints succeeds, ends its trouble, and never makes both clusters writable.
-//     A switch that was called ready is not refused.
-//  4. While waves are apart, an act on what lives on the other cluster takes effect there or fails, and an answer about
-//     it is true.
+//   - No client can tell the front from the plain cluster, except by the differences in [Allowed].
+//   - A green verdict is true. A copy that is called ready is complete. Whatever is lost with the source was within the verdict's bounds,
+//     and is mentioned in the switch's report.
+//   - Advice works. A command that a message suggests succeeds, solves its problem, and never makes both clusters writable. A switch that
+//     was called ready is not refused.
+//   - While waves are on different clusters, an action on a topic or group of the other cluster either takes effect there or fails. A
+//     response about such a topic or group is true.
 //
-// A history is one line of text, such as
+// One test run is called a history. A history is one line of text, such as "peer: create alpha 1; switch; grow alpha; write alpha 1 3".
+// series.go explains the words before the colon, and the function verbs in run.go lists the steps. The tests in virtual time are in
+// cmd/internal/test/plays.
 //
-//	peer: create alpha 1; switch; grow alpha; write alpha 1 3
+// These environment variables control the tests that generate histories, such as `make test-twin`:
 //
-// series.go explains the words before the colon, and the function verbs in run.go lists the steps. The tests in virtual
-// time stand in cmd/internal/test/plays. These variables of the environment steer the tests of fresh histories, such as
-// `make test-twin`:
+//   - TWIN_HISTORY: histories to replay instead of generated ones, one on each line
+//   - TWIN_SEED: the first seed, which by default comes from the clock
+//   - TWIN_COUNT: the number of generated histories, or with TWIN_HISTORY the number of goroutine schedules
+//   - TWIN_STEPS: the number of steps in each history
+//   - TWIN_PARALLEL: how many histories run side by side on kfake
+//   - TWIN_PATIENCE: how long to wait for an event that must happen, such as 20s
+//   - TWIN_SHRINK: how many runs may be spent on shortening a failed history, for each kind of fault
+//   - TWIN_COMMIT: a commit whose binary the tests in real time run instead of the current code
+//   - TWIN_CONFIG: the only topic config that is compared, for a commit that changes other configs
 //
-//	TWIN_HISTORY   histories to replay, one on each line, instead of fresh ones
-//	TWIN_SEED      the first seed; by default it comes from the clock
-//	TWIN_COUNT     the number of fresh histories, or with TWIN_HISTORY that of schedules
-//	TWIN_STEPS     the number of steps in each
-//	TWIN_PARALLEL  how many run side by side on kfake
-//	TWIN_PATIENCE  how long to wait for what must happen, such as 20s
-//	TWIN_SHRINK    how many runs may go into shrinking each kind of fault
-//	TWIN_COMMIT    a commit whose binary is tried instead of today's, by the tests in real time
-//	TWIN_CONFIG    the only topic config that is compared, for a commit that changes others
-//
-// If LOCKSTEP_KEEP_LOGS names a folder, the files of failed histories stay there.
+// If LOCKSTEP_KEEP_LOGS names a folder, the files of failed histories are kept in that folder.
 //
 // The files:
 //
-//	series.go, generate.go, known.go   where histories are played, those of a seed, and those of an old release's faults
-//	machine.go, clusters.go            a binary or virtual time, and the three clusters
-//	site.go, link.go                   the Locksteps, and the links between them
-//	client.go, acts.go, produce.go     what clients and administrators do; share.go has it for share groups
-//	view.go, allowed.go                what a client can see, and how two views are compared
-//	run.go, steps.go                   the list of steps, and those of clients
-//	events.go, stray.go                what happens to Lockstep, and at the other cluster's brokers
-//	operator.go, switch.go             the operator who follows advice, and who switches
-//	waves.go, afar.go                  the waves, and acts and looks across both clusters
-//	back.go, loss.go                   the judgements of a way back without a peer, and of a lost source
+//   - series.go, generate.go, known.go: the ways to run histories, their generator, and the histories that find an old release's bugs
+//   - machine.go, clusters.go: running Lockstep as a binary or in virtual time, and the three clusters
+//   - installation.go, link.go: the Lockstep processes, and their links to the clusters
+//   - client.go, actions.go, produce.go, share.go: the actions of clients and administrators
+//   - snapshot.go, allowed.go: what a client can read from a cluster, and how two such snapshots are compared
+//   - run.go, steps.go: the list of steps, and the clients' steps
+//   - events.go, stray.go: the steps that disturb Lockstep, and the steps at the brokers that the clients don't use
+//   - operator.go, switch.go: the simulated operator, who follows advice and runs switches
+//   - waves.go, cross_cluster.go: the waves, and requests about topics and groups of the other cluster
+//   - back.go, loss.go: the checks of a switch back without Lockstep at the old cluster, and the checks after a lost source
 package twin

@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// follower returns the Lockstep that copies the cluster which the clients use, or nil.
-func (r *run) follower() *process {
+// mirroringProcess returns the Lockstep process that copies from the cluster which the current wave's clients use. It returns nil if no
+// process does.
+func (r *run) mirroringProcess() *process {
 	switch {
 	case !r.onNew:
 		return r.processes[first]
@@ -25,7 +26,7 @@ func (r *run) follower() *process {
 	return nil
 }
 
-// mend ends all stalls, brings a lost source back, and starts the processes that were killed.
+// mend ends all stalls of the links, reconnects a lost source, and starts the processes that were killed.
 func (r *run) mend(ctx context.Context) error {
 	r.toOld.mend()
 	r.toNew.mend()
@@ -34,10 +35,11 @@ func (r *run) mend(ctx context.Context) error {
 
 func (r *run) stall(context.Context, plot.Step) error {
 	switch {
-	case r.apart(): // each front needs both ledgers then
+	case r.isSplit(): // While waves are on different clusters, each front needs both ledgers, so nothing is stalled.
 	case r.onNew:
 		r.toNew.stall()
-	case r.Has(sites) && r.switched: // the front would lose the ledger of its cluster, and the twin has no balancer to drop it
+	case r.Has(sites) && r.switched:
+		// A stall would cut the front off from its cluster's ledger, and this test has no load balancer that would then drop the front.
 	default:
 		r.toOld.stall()
 	}
@@ -54,7 +56,7 @@ func (r *run) restart(ctx context.Context, s plot.Step) error {
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
-	return r.same(ctx, "after a restart")
+	return r.checkSame(ctx, "after a restart")
 }
 
 func (r *run) addInstance(ctx context.Context, _ plot.Step) error {
@@ -62,59 +64,62 @@ func (r *run) addInstance(ctx context.Context, _ plot.Step) error {
 	return r.mend(ctx)
 }
 
-// command gives a verb to the side that follows. It may be refused, but it must end.
+// command runs the step's command (pause, resume, stop or start) for one topic, at the process that mirrors the topic. The command may be
+// refused, but it must end with exit code 0 or 1.
 func (r *run) command(ctx context.Context, s plot.Step) error {
-	p := r.follower()
+	p := r.mirroringProcess()
 	if p == nil {
-		return r.idle(s)
+		return r.skip(s)
 	}
-	if r.apart() && s.Verb == "stop" {
-		return r.idle(s) // A failover would give a topic to the clients of both clusters.
+	if r.isSplit() && s.Verb == "stop" {
+		return r.skip(s) // A failover would let the clients of both clusters write to the topic.
 	}
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
 	line := fmt.Sprintf("lockstep %s --topic %s", s.Verb, s.Args[0])
-	out := r.operate(ctx, p, line)
+	out := r.runCommand(ctx, p, line)
 	if out.code != 0 && out.code != 1 {
 		return plot.Faultf(s.Verb+" does not end", "`%s` has the exit code %d:\n%v", line, out.code, out)
 	}
-	if _, already := r.stopped[s.Args[0]]; s.Verb == "stop" && !already {
-		r.stopped[s.Args[0]] = r.now().topics[s.Args[0]].id
+	if _, already := r.failedOver[s.Args[0]]; s.Verb == "stop" && !already {
+		r.failedOver[s.Args[0]] = r.expected().topics[s.Args[0]].id
 		if _, unseen := r.unseen[s.Args[0]]; unseen {
-			r.stopped[s.Args[0]] = [16]byte{1} // the copy may be that of an earlier topic
+			// Store an id that matches no topic, because the copy may belong to a deleted topic of the same name.
+			r.failedOver[s.Args[0]] = [16]byte{1}
 		}
 	}
-	return r.same(ctx, "after "+s.Verb)
+	return r.checkSame(ctx, "after "+s.Verb)
 }
 
-// undoStops takes back the stops of single topics. They were an operator's wish, so no message has to object to them.
-// A switch's gate does object if the source still has the topic, and gatesFirst leaves such a topic to that advice.
-func (r *run) undoStops(ctx context.Context, gatesFirst bool) {
+// undoFailovers reverses the failovers of single topics that earlier steps have made. The operator wanted these failovers, so Lockstep need
+// not suggest reversing them. A switch's gate does suggest it if the source still has the topic. With leaveToGates, undoFailovers skips
+// such a topic, so that the gate's advice is tested.
+func (r *run) undoFailovers(ctx context.Context, leaveToGates bool) {
 	defer func(w *wave) { r.wave = w }(r.wave)
-	for topic, id := range r.stopped {
+	for topic, id := range r.failedOver {
 		r.wave = r.ofTopic(topic)
-		if id != r.now().topics[topic].id || !r.now().has(topic, 0) {
-			c := &client{address: r.follower().addr(proxyPort)}
+		if id != r.expected().topics[topic].id || !r.expected().has(topic, 0) {
+			c := &client{address: r.mirroringProcess().addr(proxyPort)}
 			if r.Has(sites) {
 				c.address = r.brokers(!r.onNew)
 			}
 			r.Logf("deleting the stopped copy of %s ends with %s", topic, outcome(deleteTopic(topic)(ctx, c)))
 			c.close()
-		} else if gatesFirst {
+		} else if leaveToGates {
 			continue
 		}
-		if r.now().has(topic, 0) {
-			r.operate(ctx, r.follower(), fmt.Sprintf("lockstep start --mirror %s --topic %s", r.name, topic))
+		if r.expected().has(topic, 0) {
+			r.runCommand(ctx, r.mirroringProcess(), fmt.Sprintf("lockstep start --mirror %s --topic %s", r.name, topic))
 		}
-		delete(r.stopped, topic)
+		delete(r.failedOver, topic)
 	}
 }
 
-// crashSwitch kills a process during a switch. The clients may end up on either side, but must not notice.
+// crashSwitch kills a process during a switch. The clients may end up on either cluster, but must not notice any difference.
 func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 	if r.onNew && !r.Has(peer) {
-		return r.idle(s)
+		return r.skip(s)
 	}
 	if err := r.mend(ctx); err != nil {
 		return err
@@ -129,14 +134,15 @@ func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 		err = r.up(ctx)
 	}
 	if s.Args[0] == first {
-		cancel() // the command would ask the new process for a while, which can't tell more than it tells the next lines
+		// End the command. It would keep querying the restarted process for a while, and could learn no more than the code below does.
+		cancel()
 	}
 	wg.Wait()
 	cancel()
 	if err != nil {
 		return err
 	}
-	var rep report
+	var rep switchReport
 	if err := poll(ctx, func() error {
 		err := r.processes[first].get(ctx, "/v1/switch?mirror="+r.name, &rep)
 		switch {
@@ -151,7 +157,8 @@ func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 	}
 	r.Logf("the state is %s: %s", rep.State, rep.Why)
 	onNew := rep.State == "POINTED"
-	if r.Has(sites) { // a report there speaks of the cluster that its attempt was for
+	if r.Has(sites) {
+		// With two sites, a report's state refers to the cluster that was the target of that switch, so query which cluster is in use.
 		var clusters struct {
 			InUse string `json:"in_use"`
 			Apart []string
@@ -162,14 +169,15 @@ func (r *run) crashSwitch(ctx context.Context, s plot.Step) error {
 		onNew = (clusters.InUse == "new") != slices.Contains(clusters.Apart, r.name)
 	}
 	if onNew != r.onNew {
-		return r.arrived(ctx, rep)
+		return r.checkAfterSwitch(ctx, rep)
 	}
 	r.Count(plot.Events, "a crash keeps the clients where they are", 1)
-	return r.same(ctx, "after a switch that was given up")
+	return r.checkSame(ctx, "after a switch that was given up")
 }
 
-// noticed waits until a verdict has a trouble with a certain word, or until there is nothing left to notice.
-func (r *run) noticed(ctx context.Context, p *process, s plot.Step, word string, mended func() bool) error {
+// awaitTrouble waits until the verdict of p lists a problem that contains word. If resolved is not nil, the wait also ends when resolved
+// returns true.
+func (r *run) awaitTrouble(ctx context.Context, p *process, s plot.Step, word string, resolved func() bool) error {
 	return poll(ctx, func() error {
 		v, err := p.verdict(ctx)
 		switch {
@@ -177,18 +185,18 @@ func (r *run) noticed(ctx context.Context, p *process, s plot.Step, word string,
 			return err
 		case strings.Contains(fmt.Sprint(v.Troubles), word):
 			return nil
-		case mended != nil && mended():
-			return nil // The fault is gone, so the verdict need not name it.
+		case resolved != nil && resolved():
+			return nil // The problem is gone, so the verdict need not list it.
 		}
 		return plot.Faultf("the verdict is silent after "+s.Verb, "it says: %s %v", v.Text, v.Troubles)
 	})
 }
 
-// spoilFile saves a configuration with a mistake, and the right one again when the verdict has named it.
-func (r *run) spoilFile(ctx context.Context, s plot.Step) error {
-	p := r.follower()
+// breakFile saves a configuration file with a mistake, and waits until the verdict reports the mistake. It then restores the correct file.
+func (r *run) breakFile(ctx context.Context, s plot.Step) error {
+	p := r.mirroringProcess()
 	if p == nil {
-		return r.idle(s)
+		return r.skip(s)
 	}
 	if err := r.mend(ctx); err != nil {
 		return err
@@ -198,16 +206,17 @@ func (r *run) spoilFile(ctx context.Context, s plot.Step) error {
 		spoiled = strings.Replace(p.config, allTopics, `include: [".*", "paymnets"]`, 1)
 		word = "paymnets"
 	}
-	if err := errors.Join(p.save(served, spoiled), p.child.Signal(syscall.SIGHUP)); err != nil {
+	if err := errors.Join(p.save(servedFile, spoiled), p.child.Signal(syscall.SIGHUP)); err != nil {
 		return err
 	}
-	if err := r.noticed(ctx, p, s, word, nil); err != nil {
+	if err := r.awaitTrouble(ctx, p, s, word, nil); err != nil {
 		return err
 	}
-	return errors.Join(p.save(served, p.config), p.child.Signal(syscall.SIGHUP))
+	return errors.Join(p.save(servedFile, p.config), p.child.Signal(syscall.SIGHUP))
 }
 
-// spoilLedger lets retention loose on the new cluster's ledger.
+// spoilLedger sets cleanup.policy=delete on the new cluster's ledger, so that retention could delete ledger entries. Lockstep must report
+// or correct the change.
 func (r *run) spoilLedger(ctx context.Context, s plot.Step) error {
 	const key = "cleanup.policy"
 	if err := r.mend(ctx); err != nil {
@@ -219,13 +228,13 @@ func (r *run) spoilLedger(ctx context.Context, s plot.Step) error {
 	if topics, err := c.topics(ctx); err != nil {
 		return err
 	} else if _, ok := topics[ledger]; !ok {
-		ledger = "__mirror_state" // an earlier release's
+		ledger = "__mirror_state" // the ledger's name in an earlier release
 	}
-	// Lockstep may put it right before this client has seen its own change.
+	// Use a short timeout, because Lockstep may undo the change before this client has seen it.
 	brief, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	r.Logf("it ends with %s", outcome(setConfig(ledger, key+"=delete")(brief, c)))
-	if err := r.noticed(ctx, r.processes[first], s, key, func() bool {
+	if err := r.awaitTrouble(ctx, r.processes[first], s, key, func() bool {
 		configs, err := c.configs(ctx, []string{ledger})
 		return err == nil && configs[ledger][key].value == "compact"
 	}); err != nil {

@@ -6,26 +6,28 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// author writes a history. It keeps track of the topics only so that most steps have an effect.
-type author struct {
+// generator builds a random history, which is the list of steps for one test run. It tracks which topics exist only so that most steps have
+// an effect.
+type generator struct {
 	plot.Generator
 	partitions map[string]int
 	committed  []plot.Step
-	shares     bool // it uses share groups too
+	shares     bool // the history uses share groups too
 }
 
-// generate returns the history of a seed, with at least n steps. Every release can play it.
+// generate returns the history for a seed, with at least n steps. The history uses only features that every release has.
 func generate(seed uint64, n int) plot.History {
-	a := &author{Generator: plot.NewGenerator(seed), partitions: map[string]int{}}
+	a := &generator{Generator: plot.NewGenerator(seed), partitions: map[string]int{}}
 	a.Set(peer, a.IntN(4) > 0)
 	a.Set(follow, a.IntN(2) > 0)
 	a.Set(slow, a.IntN(4) == 0)
 	return a.write(n)
 }
 
-// generateAny is generate for today's code. Of three histories, one has waves, one has two sites, and one has neither.
+// generateAny is like generate, but also uses features that older releases don't have. A third of the histories have waves, a third have
+// two sites without waves, and a third have neither.
 func generateAny(seed uint64, n int) plot.History {
-	a := &author{Generator: plot.NewGenerator(seed), partitions: map[string]int{}, shares: true}
+	a := &generator{Generator: plot.NewGenerator(seed), partitions: map[string]int{}, shares: true}
 	waves := seed%3 == 0
 	atSites := seed%3 == 1
 	if waves {
@@ -35,16 +37,17 @@ func generateAny(seed uint64, n int) plot.History {
 	a.Set(sites, atSites)
 	a.Set(inWaves, waves)
 	a.Set(follow, a.IntN(2) > 0)
-	a.Set(slow, !waves && a.IntN(4) == 0) // a moved client sees a new topic only after the next refresh
+	// Waves exclude slow, because a client that has moved sees a new topic only after the next metadata refresh.
+	a.Set(slow, !waves && a.IntN(4) == 0)
 	return a.write(n)
 }
 
-func (a *author) write(n int) plot.History {
+func (a *generator) write(n int) plot.History {
 	a.create("create")
-	if a.Has(inWaves) { // most of such a history is played while they are apart
+	if a.Has(inWaves) { // Switch some waves early, so that most of the history runs while waves are on different clusters.
 		a.create("create")
 		for range a.IntN(3) {
-			a.act()
+			a.addAction()
 			a.Add("switch")
 		}
 	}
@@ -52,26 +55,27 @@ func (a *author) write(n int) plot.History {
 		switch kind := a.IntN(20); {
 		case kind < 12:
 			if a.Has(inWaves) && a.IntN(3) == 0 {
-				a.Add("as", a.wave())
+				a.Add("as", a.pickWave())
 			}
-			a.act()
+			a.addAction()
 		case kind < 16 && a.Has(inWaves):
 			a.Choose(
-				plot.Weighted(4, func() { a.Add("look", a.wave()) }),
+				plot.Weighted(4, func() { a.Add("look", a.pickWave()) }),
 				plot.Weighted(3, func() { a.Add("switch") }),
 				plot.Weighted(3, func() { a.Add("back") }),
 				plot.Weighted(1, func() { a.Add("finish") }),
 			)
 		default:
-			a.event()
+			a.addEvent()
 		}
 	}
-	a.Add("switch") // otherwise nobody would look at what the last acts did to the copy
+	a.Add("switch") // Without a final switch, nothing would check what the last actions did to the copy.
 	return a.History
 }
 
-// topicThat returns a topic that exists, or one that doesn't, if there is such a one.
-func (a *author) topicThat(exists bool) string {
+// pickTopic returns a topic that exists if exists is true, and otherwise a topic that doesn't exist. Now and then, or if no topic fits, it
+// returns any topic.
+func (a *generator) pickTopic(exists bool) string {
 	all := []string{"alpha", "beta", "gamma"}
 	fit := slices.DeleteFunc(slices.Clone(all), func(t string) bool { return (a.partitions[t] > 0) != exists })
 	if len(fit) == 0 || a.IntN(25) == 0 {
@@ -80,15 +84,15 @@ func (a *author) topicThat(exists bool) string {
 	return a.OneOf(fit...)
 }
 
-func (a *author) place() (topic string, partition int) {
-	topic = a.topicThat(true)
+func (a *generator) pickPartition() (topic string, partition int) {
+	topic = a.pickTopic(true)
 	return topic, a.IntN(max(a.partitions[topic], 1))
 }
 
-func (a *author) wave() string { return a.OneOf(tools, billing, mirrorName) }
+func (a *generator) pickWave() string { return a.OneOf(tools, billing, mirrorName) }
 
-// group returns one for a topic. With waves, it mostly is one whose wave may read that.
-func (a *author) group(topic string) string {
+// pickGroup returns a group that is to commit offsets for a topic. With waves, it mostly picks a group whose wave may read the topic.
+func (a *generator) pickGroup(topic string) string {
 	all := []string{"readers", "readers", billing, oddGroup}
 	if a.shares {
 		all = append(all, "queue")
@@ -102,7 +106,8 @@ func (a *author) group(topic string) string {
 	return a.OneOf(all...)
 }
 
-// deletable spares one group. If all three went at once, Lockstep would take that for a disaster and keep their offsets.
+// deletable replaces the group "billing" with another group, so that "billing" is never deleted. If all three groups were deleted at once,
+// Lockstep would suspect a disaster and keep their offsets.
 func deletable(group string) string {
 	if group == "billing" {
 		return "readers"
@@ -110,19 +115,19 @@ func deletable(group string) string {
 	return group
 }
 
-// offset returns a place for a group, mostly one at which it has committed before.
-func (a *author) offset() (group, topic string, partition int) {
+// pickOffsetKey returns a group and a partition, mostly a combination for which an earlier step has committed an offset.
+func (a *generator) pickOffsetKey() (group, topic string, partition int) {
 	if len(a.committed) > 0 && a.IntN(3) > 0 {
 		s := a.committed[a.IntN(len(a.committed))]
 		return s.Args[0], s.Args[1], s.Number(2)
 	}
-	topic, partition = a.place()
-	return a.group(topic), topic, partition
+	topic, partition = a.pickPartition()
+	return a.pickGroup(topic), topic, partition
 }
 
-func (a *author) create(verb string) { a.make(verb, a.topicThat(false)) }
+func (a *generator) create(verb string) { a.make(verb, a.pickTopic(false)) }
 
-func (a *author) make(verb, topic string) {
+func (a *generator) make(verb, topic string) {
 	n := 1 + a.IntN(2)
 	a.Add(verb, topic, n)
 	if a.partitions[topic] == 0 {
@@ -133,18 +138,18 @@ func (a *author) make(verb, topic string) {
 	}
 }
 
-// where makes some acts of administrators go to the brokers directly.
-func (a *author) where(verb string) string {
+// maybeDirect sometimes adds the prefix "direct-" to an administrator's step, which then goes straight to the brokers.
+func (a *generator) maybeDirect(verb string) string {
 	if !a.Has(slow) && a.IntN(8) == 0 {
 		return "direct-" + verb
 	}
 	return verb
 }
 
-func (a *author) act() {
-	topic, p := a.place()
+func (a *generator) addAction() {
+	topic, p := a.pickPartition()
 	commit := func(verb string) {
-		group, topic, p := a.offset()
+		group, topic, p := a.pickOffsetKey()
 		a.Add(verb, group, topic, p, a.IntN(12))
 		a.committed = append(a.committed, a.Steps[len(a.Steps)-1])
 	}
@@ -157,36 +162,36 @@ func (a *author) act() {
 	a.Choose(
 		plot.Weighted(8, func() { a.Add("write", topic, p, 1+a.IntN(9)) }),
 		plot.Weighted(3, func() { a.Add(a.OneOf("transact", "transact", "abort"), topic, p, 1+a.IntN(4)) }),
-		plot.Weighted(3, func() { a.create(a.where("create")) }),
+		plot.Weighted(3, func() { a.create(a.maybeDirect("create")) }),
 		plot.Weighted(3, func() {
-			a.Add(a.where("delete"), topic)
+			a.Add(a.maybeDirect("delete"), topic)
 			a.partitions[topic] = 0
 			if a.IntN(2) == 0 {
-				a.make(a.where("create"), topic)
+				a.make(a.maybeDirect("create"), topic)
 			}
 		}),
 		plot.Weighted(2, func() {
-			a.Add(a.where("grow"), topic)
+			a.Add(a.maybeDirect("grow"), topic)
 			if a.partitions[topic] > 0 {
 				a.Add("write", topic, a.partitions[topic], 1+a.IntN(4))
 				a.partitions[topic]++
 			}
 		}),
-		plot.Weighted(4, func() { a.Add(a.where("config"), topic, a.OneOf(config...)) }),
+		plot.Weighted(4, func() { a.Add(a.maybeDirect("config"), topic, a.OneOf(config...)) }),
 		plot.Weighted(2, func() { a.Add("trim", topic, p, 1+a.IntN(6)) }),
 		plot.Weighted(5, func() { commit("commit") }),
 		plot.Weighted(2, func() { commit("reset") }),
-		plot.Weighted(2, func() { group, _, _ := a.offset(); a.Add("delete-group", deletable(group)) }),
-		plot.Weighted(1, func() { group, topic, p := a.offset(); a.Add("delete-offset", deletable(group), topic, p) }),
+		plot.Weighted(2, func() { group, _, _ := a.pickOffsetKey(); a.Add("delete-group", deletable(group)) }),
+		plot.Weighted(1, func() { group, topic, p := a.pickOffsetKey(); a.Add("delete-offset", deletable(group), topic, p) }),
 	)
 }
 
-func (a *author) event() {
-	topic, p := a.place()
+func (a *generator) addEvent() {
+	topic, p := a.pickPartition()
 	process := a.OneOf(first, first, peer, second)
 	stray := 1
 	if a.Has(slow) {
-		stray = 0 // nothing promises that these are noticed before the next refresh
+		stray = 0 // Leave out the "stray-" steps, because Lockstep need not notice their effects before the next metadata refresh.
 	}
 	a.Choose(
 		plot.Weighted(24, func() { a.Add("switch") }),
@@ -203,21 +208,21 @@ func (a *author) event() {
 		plot.Weighted(2, func() { a.Add("mend") }),
 		plot.Weighted(6, func() { a.Add(a.OneOf("pause", "pause", "stop", "stop", "start", "resume"), topic) }),
 		plot.Weighted(4, func() {
-			if a.IntN(2) == 0 { // a verdict that is ready has more to be judged by
+			if a.IntN(2) == 0 { // Settle first, because more can be checked after a loss if the verdict before it was ready.
 				a.Add("settle")
 			}
 			if a.IntN(2) == 0 {
 				a.Add("stall")
 			}
 			for range a.IntN(4) {
-				a.act()
+				a.addAction()
 			}
 			a.Add("lose")
 		}),
 		plot.Weighted(2*stray, func() { a.Add("stray-write", topic, p) }),
 		plot.Weighted(2*stray, func() { a.Add(a.OneOf("stray-delete", "stray-delete", "stray-grow"), topic) }),
-		plot.Weighted(2*stray, func() { group, topic, p := a.offset(); a.Add("stray-commit", group, topic, p, a.IntN(12)) }),
-		plot.Weighted(1*stray, func() { group, _, _ := a.offset(); a.Add("stray-delete-group", group) }),
+		plot.Weighted(2*stray, func() { group, topic, p := a.pickOffsetKey(); a.Add("stray-commit", group, topic, p, a.IntN(12)) }),
+		plot.Weighted(1*stray, func() { group, _, _ := a.pickOffsetKey(); a.Add("stray-delete-group", group) }),
 		plot.Weighted(1*stray, func() { a.Add(a.OneOf("break-file", "misspell", "spoil-ledger", "stray-create")) }),
 	)
 }

@@ -1,12 +1,13 @@
 package twin
 
-// FaultyRelease has each of the [KnownFaults].
+// FaultyRelease is the commit of a release that has all the [KnownFaults].
 const FaultyRelease = "9fd705b"
 
-// KnownFault is a short history, and a text in the fault that it finds in that release.
+// KnownFault describes a bug of an old release ([FaultyRelease]): a short list of test steps that triggers the bug, and a text that the
+// failure's message must contain. Known faults prove that this package's checks find real bugs.
 type KnownFault struct{ Name, History, Text string }
 
-// KnownFaults returns those that the twin must find there, and must not find today.
+// KnownFaults returns the faults that this package must find in [FaultyRelease], and must not find in the current code.
 func KnownFaults() []KnownFault {
 	const synced = "create alpha 1; write alpha 0 9; commit readers alpha 0 8; settle; "
 	return []KnownFault{
@@ -51,7 +52,8 @@ func KnownFaults() []KnownFault {
 		{"a group is reset while Lockstep is down", ": " + synced + "kill first; reset readers alpha 0 2; settle", "is at 8 instead of 2"},
 		{"a commit ahead at the destination", ": " + synced + "stray-commit readers alpha 0 9; settle", "is at 9 instead of 8"},
 		{"a group is deleted at the destination", ": " + synced + "stray-delete-group readers; settle", "has no offset instead of 8"},
-		{"a topic is deleted at the destination", ": create alpha 1; write alpha 0 3; settle; stray-delete alpha; switch", "alpha"}, // it hangs or is refused
+		// the switch hangs or is refused
+		{"a topic is deleted at the destination", ": create alpha 1; write alpha 0 3; settle; stray-delete alpha; switch", "alpha"},
 		{"a write past the proxy", ": create alpha 1; write alpha 0 3; stray-write alpha 0", "the verdict is silent"},
 		{"a broken file", ": break-file", "the verdict is silent"},
 		{"a misspelled pattern", ": misspell", "the verdict is silent"},

@@ -12,37 +12,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 )
 
-// link is the way from a Lockstep to its source. It puts its own address in place of the broker's, so that nothing
-// goes around it, and a shared broker needs no listener for it.
+// link is a TCP relay between a Lockstep process and its source, which the test can stall or disconnect. The relay replaces the broker's
+// address in responses with its own address. So no connection bypasses the relay, and a broker that tests share needs no extra listener.
 type link struct {
-	relay          relay.Relay
-	address, shown string
+	relay               relay.Relay
+	address, advertised string
 
 	mu      sync.Mutex
-	flowing chan struct{} // closed unless the link is stalled
+	flowing chan struct{} // this channel is closed unless the link is stalled
 }
 
-// newLink relays to an address at which the only broker is advertised as shown.
-func newLink(t testing.TB, n network.Net, to, shown string) (*link, error) {
+// newLink starts a relay to the address to. advertised is the only broker's address in the responses that come from there.
+func newLink(t testing.TB, n network.Net, to, advertised string) (*link, error) {
 	listener, err := n.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
-	l := &link{address: listener.Addr().String(), shown: shown, flowing: make(chan struct{})}
+	l := &link{address: listener.Addr().String(), advertised: advertised, flowing: make(chan struct{})}
 	l.relay.Via, l.relay.Carry = n.DialContext, l.carry
 	l.mend()
 	l.relay.Serve(t, listener, to)
-	t.Cleanup(l.flow)
+	t.Cleanup(l.resume)
 	return l, nil
 }
 
-// onWire returns an address as answers have it.
-func onWire(address string) []byte {
+// encodeAddress returns a host and a port as they are encoded in Kafka's responses.
+func encodeAddress(address string) []byte {
 	a := netip.MustParseAddrPort(address)
 	return binary.BigEndian.AppendUint32([]byte(a.Addr().String()), uint32(a.Port()))
 }
 
-// stall holds back Lockstep's own traffic. The front's clients go on, so the copy falls behind.
+// stall blocks Lockstep's own connections. The connections of the front's clients keep working, so the copy falls behind.
 func (l *link) stall() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -53,7 +53,7 @@ func (l *link) stall() {
 	}
 }
 
-func (l *link) flow() {
+func (l *link) resume() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	select {
@@ -63,19 +63,19 @@ func (l *link) flow() {
 	}
 }
 
-// cut closes all connections, and each new one.
-func (l *link) cut() { l.relay.SetDown(true) }
+// disconnect closes all connections, and makes the relay close each new connection.
+func (l *link) disconnect() { l.relay.SetDown(true) }
 
-// mend ends a stall and a cut.
+// mend undoes stall and disconnect.
 func (l *link) mend() {
-	l.flow()
+	l.resume()
 	l.relay.SetDown(false)
 }
 
 func (l *link) carry(near, far net.Conn) {
 	var first sync.Once
 	var ofClient bool
-	shown, own := onWire(l.shown), onWire(near.LocalAddr().String())
+	advertised, own := encodeAddress(l.advertised), encodeAddress(near.LocalAddr().String())
 	pass := func(frame []byte) []byte {
 		first.Do(func() { ofClient = bytes.Contains(frame, []byte(clientID)) })
 		l.mu.Lock()
@@ -84,7 +84,7 @@ func (l *link) carry(near, far net.Conn) {
 		if !ofClient {
 			<-flowing
 		}
-		return bytes.ReplaceAll(frame, shown, own)
+		return bytes.ReplaceAll(frame, advertised, own)
 	}
 	relay.Frames(near, far, pass, pass)
 }

@@ -15,18 +15,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// machine runs Lockstep's processes and command lines. Each process has a folder with its files.
+// machine is the environment in which a test runs Lockstep's processes and commands: either the operating system, or a simulation in
+// virtual time. Each process has a folder for its files.
 type machine interface {
-	// net is the network of the clients and the links.
+	// net returns the network that the clients and the links use.
 	net() network.Net
-	// reserve returns the first of n ports on 127.0.0.1, which are the caller's until the test ends.
+	// reserve reserves n consecutive ports on 127.0.0.1 until the test ends, and returns the first port.
 	reserve(t testing.TB, n int) (int, error)
 	serve(dir string) (child, error)
-	// shell kills the command when the context ends.
+	// shell runs a command line in the folder dir. It kills the command when the context ends.
 	shell(ctx context.Context, dir, line string) output
 }
 
-// child is a running `lockstep serve`.
+// child is a handle on a running `lockstep serve`, through which the test signals, stops or kills it.
 type child interface {
 	Alive() bool
 	Err() error
@@ -35,7 +36,8 @@ type child interface {
 	Stop(limit time.Duration) error
 }
 
-// executable is the path of a lockstep, which the operating system runs.
+// executable is the path of a built lockstep binary. It implements [machine] by running the binary as real processes of the operating
+// system.
 type executable string
 
 func (executable) net() network.Net { return network.OS{} }
@@ -49,11 +51,12 @@ func (executable) reserve(t testing.TB, n int) (int, error) {
 	return ports.First, nil
 }
 
-// childEnv makes a data race end the process at once, and spares each command the race detector's second at its exit.
+// childEnv returns the environment for Lockstep's processes. It makes a data race end the process at once, and turns off the race
+// detector's pause of one second at exit.
 func childEnv() []string { return append(os.Environ(), "GORACE=halt_on_error=1 atexit_sleep_ms=0") }
 
 func (e executable) serve(dir string) (child, error) {
-	cmd := exec.Command(string(e), "serve", "--config", served)
+	cmd := exec.Command(string(e), "serve", "--config", servedFile)
 	cmd.Dir, cmd.Env = dir, childEnv()
 	return testkafka.StartProcess(cmd, filepath.Join(dir, "log"))
 }
@@ -72,30 +75,32 @@ func (e executable) shell(ctx context.Context, dir, line string) output {
 	return output{stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
 }
 
-// virtual runs today's code in a world.
-type virtual struct {
+// simulatedMachine runs Lockstep's current code inside the test's process, on a simulated network and in virtual time. It is the [machine]
+// for tests that need no built binary.
+type simulatedMachine struct {
 	w       *world.World
 	clients *simnet.Host
-	ports   int // how many are reserved
+	ports   int // the number of ports that are reserved so far
 }
 
-// onlySite holds all hosts, because the twin breaks its own links and not the world's.
+// onlySite is the simulated site of all hosts. One site is enough, because this package breaks its own relays instead of the simulated
+// network's links.
 const onlySite = "twin"
 
-func (v *virtual) net() network.Net { return v.clients }
+func (v *simulatedMachine) net() network.Net { return v.clients }
 
-func (v *virtual) reserve(_ testing.TB, n int) (int, error) {
+func (v *simulatedMachine) reserve(_ testing.TB, n int) (int, error) {
 	lowest := 20000 + v.ports
 	v.ports += n
 	return lowest, nil
 }
 
-func (v *virtual) serve(dir string) (child, error) {
-	return v.w.Serve(onlySite, filepath.Join(dir, served), filepath.Join(dir, "log"))
+func (v *simulatedMachine) serve(dir string) (child, error) {
+	return v.w.Serve(onlySite, filepath.Join(dir, servedFile), filepath.Join(dir, "log"))
 }
 
-func (v *virtual) shell(ctx context.Context, dir, line string) (out output) {
-	// A command would take the end of its context for a Ctrl-C, so it must lose its host first.
+func (v *simulatedMachine) shell(ctx context.Context, dir, line string) (out output) {
+	// A command would treat the end of its context as a Ctrl-C, and clean up. To imitate a kill, the command's host is killed first.
 	host := v.w.Net.Host(onlySite, "shell")
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()

@@ -13,9 +13,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// These types have the parts of Lockstep's JSON that an operator reads. They are not Lockstep's own, so that a change
-// of its types can't change what is checked.
+// These types hold the parts of Lockstep's JSON output that an operator reads. They are separate from Lockstep's own types, so that a
+// change to those types can't change what is checked.
 type (
+	// verdict is the result of `lockstep status`, decoded from JSON: whether a failover is possible now, how much it would lose, and which
+	// problems exist.
 	verdict struct {
 		At                time.Time
 		State, Text       string
@@ -23,24 +25,30 @@ type (
 		GroupsBackSeconds float64 `json:"groups_back_seconds"`
 		Troubles          []trouble
 	}
+	// trouble is one problem that `lockstep status` lists, decoded from JSON, with its cause and the suggested remedy.
 	trouble struct {
 		Kind, Title, Cause, Remedy, Command string
 		Blocks                              bool
 		Where                               []string
 	}
-	gate  struct{ Name, Level, Text, Remedy string }
-	gates struct {
+	// gate is the result of one check that Lockstep makes before a switch, decoded from JSON, with the suggested remedy.
+	gate struct{ Name, Level, Text, Remedy string }
+	// gateResults is the output of `lockstep switch --check`, decoded from JSON: whether the switch is ready, and the result of each gate.
+	gateResults struct {
 		Ready bool
 		Gates []gate
 	}
-	report struct {
+	// switchReport is the output of `lockstep switch`, decoded from JSON: the switch's outcome, the reason for it, what data may be
+	// missing, and any warnings.
+	switchReport struct {
 		State, Outcome, Why, Data string
 		Warnings                  []string
-		Check                     gates
+		Check                     gateResults
 	}
 )
 
-// expires reports whether only time ends a trouble. A write past the proxy blocks the verdict for five minutes.
+// expires reports whether a problem has no remedy, and ends only with time. A write that bypasses the proxy blocks the verdict for five
+// minutes.
 func (t trouble) expires() bool { return t.Kind == "direct_write" }
 
 func (p *process) verdict(ctx context.Context) (v verdict, err error) {
@@ -48,16 +56,17 @@ func (p *process) verdict(ctx context.Context) (v verdict, err error) {
 	return v, err
 }
 
-// complaint is a trouble, or a gate that is not ok, with the Lockstep at which its commands are to be run.
-type complaint struct {
+// problem is a message from Lockstep that the test's simulated operator may act on: a problem in the verdict, or a gate that is not ok. It
+// includes the Lockstep process at which the suggested commands must be run.
+type problem struct {
 	at         *process
 	kind, text string
 	blocks     bool
 }
 
-func (c complaint) String() string { return fmt.Sprintf("%s says (%s): %s", c.at.name, c.kind, c.text) }
+func (c problem) String() string { return fmt.Sprintf("%s says (%s): %s", c.at.name, c.kind, c.text) }
 
-func (r *run) troubles(ctx context.Context) (all []complaint, _ error) {
+func (r *run) verdictProblems(ctx context.Context) (all []problem, _ error) {
 	for _, p := range []*process{r.processes[first], r.processes[peer]} {
 		if !p.wanted {
 			continue
@@ -67,7 +76,7 @@ func (r *run) troubles(ctx context.Context) (all []complaint, _ error) {
 			return nil, err
 		}
 		for _, t := range v.Troubles {
-			all = append(all, complaint{
+			all = append(all, problem{
 				p, t.Kind, fmt.Sprintf("%s: %s. `%s` %s", t.Title, t.Cause, t.Command, t.Remedy), t.Blocks && !t.expires(),
 			})
 		}
@@ -75,25 +84,27 @@ func (r *run) troubles(ctx context.Context) (all []complaint, _ error) {
 	return all, nil
 }
 
-func (r *run) objections(g gates) (all []complaint) {
+func (r *run) gateProblems(g gateResults) (all []problem) {
 	for _, g := range g.Gates {
 		if g.Level != "ok" {
 			at := r.processes[first]
 			if strings.Contains(g.Remedy, r.processes[peer].addr(adminPort)) {
 				at = r.processes[peer]
 			}
-			all = append(all, complaint{at, "gate " + g.Name, g.Text + ". " + g.Remedy, g.Level == "no"})
+			all = append(all, problem{at, "gate " + g.Name, g.Text + ". " + g.Remedy, g.Level == "no"})
 		}
 	}
-	return slices.DeleteFunc(all, func(c complaint) bool { return !c.matters() })
+	return slices.DeleteFunc(all, func(c problem) bool { return !c.needsAction() })
 }
 
-// deleteAtBrokers begins the one piece of advice that is given in words, because it needs Kafka's own tools.
+// deleteAtBrokers is the prefix of a pseudo-command that deletes a topic at the brokers. This is the only advice that Lockstep gives in
+// words instead of a command, because it needs Kafka's own tools.
 const deleteAtBrokers = "delete at the brokers: "
 
-// commands returns those in a message that the operator is willing to run. This one wants both clusters to be the
-// same, and so never forces a switch, gives up a source that answers, or forgets an instance that will be back.
-func (c complaint) commands() (lines []string) {
+// commands returns the suggested commands in the problem's text that the simulated operator is willing to run. The operator wants both
+// clusters to be the same. So the operator never forces a switch, gives up a source that still responds, or forgets an instance that will
+// come back.
+func (c problem) commands() (lines []string) {
 	for _, m := range regexp.MustCompile("`(lockstep [^`]+)`").FindAllStringSubmatch(c.text, -1) {
 		if verb := strings.Fields(m[1])[1]; verb != "switch" && verb != "forget" {
 			lines = append(lines, m[1])
@@ -102,38 +113,40 @@ func (c complaint) commands() (lines []string) {
 	if m := regexp.MustCompile(`topic (\w+) has .* delete (?:the destination|cluster \w+)'s topic`).FindStringSubmatch(c.text); m != nil {
 		lines = append(lines, deleteAtBrokers+m[1])
 	}
-	// Where a message offers to keep a topic or to follow the source, the operator follows.
-	if !c.blocks || slices.ContainsFunc(lines, func(line string) bool { return !keeps(line) && !looks(line) }) {
-		lines = slices.DeleteFunc(lines, keeps)
+	// If a message offers a choice between failing a topic over and following the source, the operator follows the source.
+	if !c.blocks || slices.ContainsFunc(lines, func(line string) bool { return !isFailover(line) && !isReadOnly(line) }) {
+		lines = slices.DeleteFunc(lines, isFailover)
 	}
 	return lines
 }
 
-// keeps reports whether a command ends a topic's mirroring. The releases say stop.
-func keeps(line string) bool {
+// isFailover reports whether a command fails a topic over. The releases call that command "stop".
+func isFailover(line string) bool {
 	return strings.HasPrefix(line, "lockstep failover ") || strings.HasPrefix(line, "lockstep stop ")
 }
 
-// matters reports whether a complaint blocks, or offers a cure.
-func (c complaint) matters() bool {
-	return c.blocks || slices.ContainsFunc(c.commands(), func(line string) bool { return !looks(line) })
+// needsAction reports whether a problem blocks a switch or a failover, or suggests a command that changes something.
+func (c problem) needsAction() bool {
+	return c.blocks || slices.ContainsFunc(c.commands(), func(line string) bool { return !isReadOnly(line) })
 }
 
-// looks reports whether a command only gives information, so that it can't be expected to end a trouble.
-func looks(line string) bool {
+// isReadOnly reports whether a command only gives information, so that it can't be expected to solve a problem.
+func isReadOnly(line string) bool {
 	return regexp.MustCompile(`^lockstep (check|describe|status|list|instances|verify|acls|(late|diverged) (list|export))\b`).MatchString(line)
 }
 
-// operate runs a command and notes it.
-func (r *run) operate(ctx context.Context, p *process, line string) output {
+// runCommand runs a command line at a process, and writes the result to the history's log.
+func (r *run) runCommand(ctx context.Context, p *process, line string) output {
 	out := p.shell(ctx, line)
 	r.Count(plot.Commands, strings.Fields(line)[1], 1)
-	words := strings.FieldsFunc(out.String(), func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.So, c) }) // without tables' borders
+	// Drop the characters that draw tables' borders.
+	words := strings.FieldsFunc(out.String(), func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.So, c) })
 	r.Logf("at %s, `%s` has the exit code %d: %.400s", p.name, line, out.code, strings.Join(words, " "))
 	return out
 }
 
-// operator follows advice during one step.
+// operator is a simulated human operator who runs the commands that Lockstep's messages suggest, to test that the advice works. An operator
+// lasts for one step of a test run, and runs each command at most once.
 type operator struct {
 	*run
 	seen map[string]time.Time // when each command was first printed
@@ -144,17 +157,17 @@ func (r *run) newOperator() *operator {
 	return &operator{r, map[string]time.Time{}, map[string]bool{}}
 }
 
-// hesitation is how long the operator reads a message before acting on it. Many troubles pass by themselves.
-const hesitation = time.Second
+// reactionTime is how long the operator waits before running a suggested command. Many problems go away by themselves in that time.
+const reactionTime = time.Second
 
-// follow runs, as printed, one command that it has not run yet. It returns an error that describes the complaints
-// which block or have a cure, or nil if there are none.
-func (o *operator) follow(ctx context.Context, complaints []complaint) error {
+// followAdvice runs at most one suggested command that the operator has not run yet, exactly as printed. It returns an error that lists the
+// problems which need action, or nil if there are none.
+func (o *operator) followAdvice(ctx context.Context, problems []problem) error {
 	var lasting []string
 	var kinds []string
 	acted := false
-	for _, c := range complaints {
-		if !c.matters() {
+	for _, c := range problems {
+		if !c.needsAction() {
 			continue
 		}
 		lasting, kinds = append(lasting, c.String()), append(kinds, c.kind)
@@ -163,8 +176,9 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 			if o.seen[key].IsZero() {
 				o.seen[key] = time.Now()
 			}
-			pause := hesitation
-			if keeps(line) { // the last resort, and Lockstep may still be finding out why a topic is gone
+			pause := reactionTime
+			if isFailover(line) {
+				// Wait longer, because a failover is the last resort, and Lockstep may still be finding out why a topic is gone.
 				pause *= 3
 			}
 			if acted || o.done[key] || time.Since(o.seen[key]) < pause {
@@ -172,7 +186,7 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 			}
 			o.done[key], acted = true, true
 			o.Logf("%v", c)
-			if err := o.obey(ctx, c.at, line); err != nil {
+			if err := o.runAdvice(ctx, c.at, line); err != nil {
 				return plot.Final(err)
 			}
 		}
@@ -184,33 +198,34 @@ func (o *operator) follow(ctx context.Context, complaints []complaint) error {
 	return plot.Faultf("advice does not end a trouble: "+strings.Join(slices.Compact(kinds), ", "), "%s", strings.Join(lasting, "\n"))
 }
 
-func (o *operator) obey(ctx context.Context, p *process, line string) error {
+func (o *operator) runAdvice(ctx context.Context, p *process, line string) error {
 	if topic, ok := strings.CutPrefix(line, deleteAtBrokers); ok {
-		o.stray(ctx, deleteTopic(topic))
+		o.doAtUnusedCluster(ctx, deleteTopic(topic))
 		return nil
 	}
-	before := o.doublyWritable(ctx)
+	before := o.writableOnBoth(ctx)
 	const wrongUsage = 2
-	out := o.operate(ctx, p, line)
-	// A command that only looks tells what it has found by its exit code. So it has failed only if its usage was wrong.
-	// For verify even that code is no failure, because it also means that not all was compared.
-	failed := out.code != 0 && !looks(line)
+	out := o.runCommand(ctx, p, line)
+	// A read-only command reports its findings in its exit code. So it has failed only if the code means wrong usage. For verify even that
+	// code is no failure, because the code also means that some partitions were not compared.
+	failed := out.code != 0 && !isReadOnly(line)
 	if !failed && out.code == wrongUsage {
 		failed = !strings.HasPrefix(line, "lockstep verify")
 	}
-	if failed && !o.outdated(ctx, line) {
-		// A failback of all topics leaves those that need the operator's consent, and must name the command that gives it.
-		further := slices.DeleteFunc((complaint{text: out.stdout}).commands(), looks)
+	if failed && !o.adviceOutdated(ctx, line) {
+		// A failback of all topics skips the topics that need the operator's consent. Its output must suggest the command that gives the
+		// consent.
+		further := slices.DeleteFunc((problem{text: out.stdout}).commands(), isReadOnly)
 		if !strings.HasPrefix(line, "lockstep failback") || !strings.HasSuffix(line, " --all") || len(further) == 0 {
 			return plot.Faultf("advice does not work: "+strings.Fields(line)[1], "`%s` has the exit code %d:\n%v", line, out.code, out)
 		}
 		for _, line := range further {
-			if err := o.obey(ctx, p, line); err != nil {
+			if err := o.runAdvice(ctx, p, line); err != nil {
 				return err
 			}
 		}
 	}
-	for _, topic := range o.doublyWritable(ctx) {
+	for _, topic := range o.writableOnBoth(ctx) {
 		if !slices.Contains(before, topic) {
 			return plot.Faultf("advice makes both clusters writable", "after `%s` at %s, both take writes to topic %s", line, p.name, topic)
 		}
@@ -218,29 +233,29 @@ func (o *operator) obey(ctx context.Context, p *process, line string) error {
 	return nil
 }
 
-// staleAdvice is how long a verdict may go on naming a topic that is gone. It outlasts one poll of the metadata.
-const staleAdvice = 5 * time.Second
+// staleAdviceLimit is how long a verdict may still mention a topic that was deleted. It is longer than one metadata refresh.
+const staleAdviceLimit = 5 * time.Second
 
-// outdated reports whether a deletion has ended a topic's trouble while the operator typed its command. That is the work of
-// topics.delete_after, or of an administrator who has just deleted a topic that was in the way.
-func (o *operator) outdated(ctx context.Context, line string) bool {
+// adviceOutdated reports whether a suggested command has failed only because its topic was deleted in the meantime, which solved the
+// problem. Either topics.delete_after has deleted the topic, or an administrator has just deleted a topic that was in the way.
+func (o *operator) adviceOutdated(ctx context.Context, line string) bool {
 	named := regexp.MustCompile(`^lockstep (?:delete --topic (\w+)|failback (--mirror \w+ )?--topic (\w+) --discard-local)`).FindStringSubmatch(line)
 	switch {
 	case named == nil:
 		return false // The command is neither a delete nor a failback with --discard-local.
 	case !o.Has(follow) && named[2] == "":
-		// Without topics.delete_after, only an administrator can have deleted the topic. That excuses only a failback with
+		// Without topics.delete_after, only an administrator can have deleted the topic. Such a deletion excuses only a failback with
 		// --mirror, which is the advice for a topic that is in the way.
 		return false
 	case !o.wasDeleted(named[1] + named[3]):
 		return false
 	}
-	for began := time.Now(); ; time.Sleep(staleAdvice / 10) {
-		now, err := o.troubles(ctx)
-		if err == nil && !slices.ContainsFunc(now, func(c complaint) bool { return slices.Contains(c.commands(), line) }) {
+	for began := time.Now(); ; time.Sleep(staleAdviceLimit / 10) {
+		now, err := o.verdictProblems(ctx)
+		if err == nil && !slices.ContainsFunc(now, func(c problem) bool { return slices.Contains(c.commands(), line) }) {
 			break
 		}
-		if named[2] == "" || time.Since(began) > staleAdvice {
+		if named[2] == "" || time.Since(began) > staleAdviceLimit {
 			return false
 		}
 	}
@@ -248,22 +263,25 @@ func (o *operator) outdated(ctx context.Context, line string) bool {
 	return true
 }
 
-// wasDeleted reports whether the plain cluster has had a topic of that name which it no longer has.
+// wasDeleted reports whether a topic of this name was deleted on the plain cluster, even if a new topic has the name now.
 func (r *run) wasDeleted(topic string) bool {
-	return slices.ContainsFunc(r.past, func(m moment) bool { return m.has(topic, 0) && m.topics[topic].id != r.now().topics[topic].id })
+	return slices.ContainsFunc(r.snapshots, func(m timedSnapshot) bool {
+		return m.has(topic, 0) && m.topics[topic].id != r.expected().topics[topic].id
+	})
 }
 
-// doublyWritable returns the topics that take writes both at the front and at the Lockstep that should follow.
-func (r *run) doublyWritable(ctx context.Context) (topics []string) {
-	p := r.follower()
-	if p == nil || r.Has(sites) { // there, every listener shows the same cluster
+// writableOnBoth returns the topics that accept writes both through the front and through the Lockstep process that should be mirroring
+// them.
+func (r *run) writableOnBoth(ctx context.Context) (topics []string) {
+	p := r.mirroringProcess()
+	if p == nil || r.Has(sites) { // With two sites, every listener passes clients to the same cluster.
 		return nil
 	}
 	front := &client{address: r.processes[first].addr(frontPort), suffix: r.front.suffix}
 	other := &client{address: p.addr(proxyPort)}
 	defer front.close()
 	defer other.close()
-	for topic := range r.now().topics {
+	for topic := range r.expected().topics {
 		if r.owns(topic) && other.writable(ctx, topic) && front.writable(ctx, topic) {
 			topics = append(topics, topic)
 		}
@@ -271,33 +289,34 @@ func (r *run) doublyWritable(ctx context.Context) (topics []string) {
 	return topics
 }
 
-// settle mends the site, and follows advice until nothing needs attention and the copies are complete.
+// settle repairs the links and restarts killed processes. It then follows Lockstep's advice until no problem needs action and the copies
+// are complete.
 func (r *run) settle(ctx context.Context, _ plot.Step) error {
 	defer func(w *wave) { r.wave = w }(r.wave)
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
-	r.undoStops(ctx, false)
+	r.undoFailovers(ctx, false)
 	o := r.newOperator()
 	for topic, c := range r.unseen {
 		r.wave = r.ofTopic(topic)
-		// A process looks at the topics when it starts.
-		if p := r.follower(); r.Has(slow) && (p == nil || p.started.Before(c.at)) {
+		// With slow, a process has noticed a topic's change only if the process was started after the change.
+		if p := r.mirroringProcess(); r.Has(slow) && (p == nil || p.started.Before(c.at)) {
 			continue
 		}
 		delete(r.unseen, topic)
-		if r.Has(sites) { // only the verdict tells there, and it may be as old as the last look at the topics
+		if r.Has(sites) { // With two sites only the verdict is checked, and the verdict may be as old as the last metadata refresh.
 			backoff.Sleep(ctx, time.Until(c.at.Add(3*metadataRefresh)))
 		}
 	}
 	if err := poll(ctx, func() error {
-		complaints, err := r.troubles(ctx)
+		problems, err := r.verdictProblems(ctx)
 		if err == nil {
-			err = o.follow(ctx, complaints)
+			err = o.followAdvice(ctx, problems)
 		}
-		for _, r.wave = range r.sides() {
-			if p := r.follower(); err == nil && p != nil {
-				err = r.green(ctx, p, complaints)
+		for _, r.wave = range r.onePerCluster() {
+			if p := r.mirroringProcess(); err == nil && p != nil {
+				err = r.checkGreen(ctx, p, problems)
 			}
 		}
 		return err
@@ -305,12 +324,12 @@ func (r *run) settle(ctx context.Context, _ plot.Step) error {
 		return err
 	}
 	r.wave = r.waves[0]
-	r.strayed, r.touched = r.strayed && r.follower() == nil, nil
-	return r.allWritable(ctx, "green")
+	r.unrepaired, r.touched = r.unrepaired && r.mirroringProcess() == nil, nil
+	return r.checkAllWritable(ctx, "green")
 }
 
-// green checks that a Lockstep is ready, and that its copy of the present wave's cluster is complete.
-func (r *run) green(ctx context.Context, p *process, complaints []complaint) error {
+// checkGreen checks that the verdict of p is ready, and that p has a complete copy of the current wave's cluster.
+func (r *run) checkGreen(ctx context.Context, p *process, problems []problem) error {
 	v, err := r.verdictOf(ctx, p)
 	if err != nil {
 		return err
@@ -321,33 +340,35 @@ func (r *run) green(ctx context.Context, p *process, complaints []complaint) err
 		}
 		r.excuse("the verdict is not ready after a write past the proxy")
 	}
-	beside := func(w *wave) bool { return w.onNew == r.onNew }
-	want := r.only(r.now(), beside)
+	onSameCluster := func(w *wave) bool { return w.onNew == r.onNew }
+	want := r.filterByWave(r.expected(), onSameCluster)
 	if r.Has(sites) {
 		r.excuse("no listener shows the copy at two sites, so only a switch or a loss checks it")
-		return r.copiesAll(ctx, p, want)
+		return r.checkAllMirroring(ctx, p, want)
 	}
-	// A copy that can't be read may be a trouble that is yet to be named, so the look must not wait for long.
+	// If the copy can't be read, the verdict may be about to report a problem that the operator must act on. So the read gets a short
+	// timeout.
 	brief, cancel := context.WithTimeout(ctx, r.Patience/10)
 	defer cancel()
 	mirror := &client{address: p.addr(proxyPort)}
 	defer mirror.close()
-	got, err := mirror.look(brief)
+	got, err := mirror.takeSnapshot(brief)
 	if err != nil {
 		return plot.Faultf("green, but the copy can't be read", "%s does not show %v\nIt says: %s", p.name, err, v.Text)
 	}
-	c := r.compareWith(r.only(got, beside), want)
-	c.copy, c.unseen = true, r.unseen
-	if c.all().kind != "" {
-		c.lines = append([]string{fmt.Sprintf("%s says: %s %v", p.name, v.Text, complaints)}, c.lines...)
+	c := r.compareWith(r.filterByWave(got, onSameCluster), want)
+	c.isCopy, c.unseen = true, r.unseen
+	if c.compareAll().kind != "" {
+		c.lines = append([]string{fmt.Sprintf("%s says: %s %v", p.name, v.Text, problems)}, c.lines...)
 	}
 	return c.fault("green")
 }
 
-// standby returns the query that asks about the cluster which follows the present wave's.
-func (r *run) standby() string {
+// standbyQuery returns the URL query that selects the cluster which copies from the current wave's cluster. The query is empty if the admin
+// API selects that cluster by default.
+func (r *run) standbyQuery() string {
 	switch {
-	case !r.Has(sites) || !r.apart():
+	case !r.Has(sites) || !r.isSplit():
 		return ""
 	case r.onNew:
 		return "?cluster=old"
@@ -355,15 +376,18 @@ func (r *run) standby() string {
 	return "?cluster=new"
 }
 
-// verdictOf returns the verdict on the present wave's copies. A wave without topics has none, and counts as ready.
+// verdictOf returns the verdict on the copies of the current wave's cluster. If the waves on that cluster have no topics, no verdict
+// exists, and verdictOf returns the state "ready".
 func (r *run) verdictOf(ctx context.Context, p *process) (v verdict, err error) {
-	if r.apart() && len(r.only(r.now(), func(w *wave) bool { return w.onNew == r.onNew }).topics) == 0 {
+	if r.isSplit() && len(r.filterByWave(r.expected(), func(w *wave) bool { return w.onNew == r.onNew }).topics) == 0 {
 		return verdict{State: "ready", Troubles: []trouble{{}}}, nil
 	}
-	err = p.get(ctx, "/v1/verdict"+r.standby(), &v)
+	err = p.get(ctx, "/v1/verdict"+r.standbyQuery(), &v)
 	return v, err
 }
 
+// partitionState is one entry of the admin API's list of mirrored partitions: a partition and its state, such as MIRRORING. The test reads
+// it to check that a partition is being mirrored.
 type partitionState struct {
 	Topic, State string
 	Partition    int
@@ -371,24 +395,24 @@ type partitionState struct {
 
 func (r *run) partitions(ctx context.Context, p *process) ([]partitionState, error) {
 	var list struct{ Partitions []partitionState }
-	err := p.get(ctx, "/v1/partitions"+r.standby(), &list)
+	err := p.get(ctx, "/v1/partitions"+r.standbyQuery(), &list)
 	return list.Partitions, err
 }
 
-func (r *run) mirrors(ctx context.Context, p *process, topic string, partition int) bool {
+func (r *run) isMirroring(ctx context.Context, p *process, topic string, partition int) bool {
 	list, _ := r.partitions(ctx, p)
 	return slices.Contains(list, partitionState{topic, "MIRRORING", partition})
 }
 
-// copiesAll checks that a Lockstep mirrors each partition that it must have seen.
-func (r *run) copiesAll(ctx context.Context, p *process, want view) error {
+// checkAllMirroring checks that p mirrors each partition that it must have noticed by now.
+func (r *run) checkAllMirroring(ctx context.Context, p *process, want snapshot) error {
 	list, err := r.partitions(ctx, p)
 	if err != nil {
 		return err
 	}
 	for name, t := range want.topics {
 		for i := range t.partitions {
-			if covers(r.unseen, name, int32(i)) && !slices.Contains(list, partitionState{name, "MIRRORING", i}) {
+			if mustBeMirrored(r.unseen, name, int32(i)) && !slices.Contains(list, partitionState{name, "MIRRORING", i}) {
 				return plot.Faultf("green, but a partition is not mirrored", "%s lacks %s-%d: %v", p.name, name, i, list)
 			}
 		}

@@ -16,42 +16,43 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 )
 
-// The processes: two instances in front of the new cluster, and one in front of the old.
+// These are the processes' names. first and second run in front of the new cluster, and peer runs in front of the old cluster.
 const (
 	first  = "first"
 	second = "second"
 	peer   = "peer"
 )
 
-// The ports of a process, counted from the first of its block. A listener has two more for the broker ids 0 and 1.
+// These are a process's ports, relative to its first port. Each listener also uses the next two ports, for the broker ids 0 and 1.
 const (
 	proxyPort = 0
 	frontPort = 3
 	adminPort = 6
 )
 
-// process is a `lockstep serve`, whether it runs or not.
+// process is one Lockstep instance in a test run, with its folder, configuration and ports. The value outlives kills and restarts of the
+// instance's `lockstep serve`.
 type process struct {
 	name, dir, config string
 	machine           machine
 	firstPort         int
-	child             child // nil while it is meant to be down
+	child             child // nil while the process is meant to be down
 	started           time.Time
-	wanted            bool // it is started again when the site is mended
+	wanted            bool // mend starts the process if it is down
 	web               *http.Client
 }
 
 func (p *process) addr(port int) string { return fmt.Sprint("127.0.0.1:", p.firstPort+port) }
 
-// site holds the Locksteps of one history.
-type site struct {
+// installation holds the Lockstep processes of one test run, and the relays through which they reach the cluster that they copy from.
+type installation struct {
 	processes    map[string]*process
 	toOld, toNew *link
 }
 
-// newSite prepares the processes. They end with the test.
-func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
-	at, c, n := &site{processes: map[string]*process{}}, g.Clusters, g.machine.net()
+// newInstallation prepares the processes, but doesn't start them. They are killed when the test ends.
+func newInstallation(t testing.TB, g environment, s plot.History) (_ *installation, err error) {
+	at, c, n := &installation{processes: map[string]*process{}}, g.Clusters, g.machine.net()
 	for _, name := range []string{first, second, peer} {
 		p := &process{
 			name:    name,
@@ -83,8 +84,9 @@ func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
 	}
 	for _, p := range at.processes {
 		p.config = at.configOf(p, c, s)
-		// The operator has a copy of the file, which stays whole when a step breaks the one that is served.
-		if err := errors.Join(os.MkdirAll(p.dir, 0o755), p.save("lockstep.yaml", p.config), p.save(served, p.config)); err != nil {
+		// The operator's commands use their own copy of the file, which stays valid when a step breaks the file that `lockstep serve`
+		// reads.
+		if err := errors.Join(os.MkdirAll(p.dir, 0o755), p.save("lockstep.yaml", p.config), p.save(servedFile, p.config)); err != nil {
 			return nil, err
 		}
 	}
@@ -92,14 +94,14 @@ func newSite(t testing.TB, g rig, s plot.History) (_ *site, err error) {
 }
 
 const (
-	served     = "served.yaml"
+	servedFile = "served.yaml"
 	allTopics  = `include: [".*"]`
 	mirrorName = "dc1"
 
 	metadataRefresh = 500 * time.Millisecond
 )
 
-func (at *site) configOf(p *process, c Clusters, s plot.History) string {
+func (at *installation) configOf(p *process, c Clusters, s plot.History) string {
 	f := world.File{
 		Shape: world.Alone, ID: p.name, Admin: p.addr(adminPort), PeerAdmin: at.processes[peer].addr(adminPort),
 		At: 1, Names: [2]string{"old", "new"}, Bootstrap: [2][]string{{at.toOld.address}, {c.New}},
@@ -130,8 +132,8 @@ func (at *site) configOf(p *process, c Clusters, s plot.History) string {
 	return f.String()
 }
 
-// up starts the processes that should run and don't, and waits until they are ready.
-func (at *site) up(ctx context.Context) error {
+// up starts the processes that should be running but are down, and waits until they are ready.
+func (at *installation) up(ctx context.Context) error {
 	var started []*process
 	for _, p := range at.processes {
 		if p.wanted && p.child == nil {
@@ -189,20 +191,20 @@ func (p *process) end(how func(child) error) error {
 	return err
 }
 
-// get asks the admin API.
-func (p *process) get(ctx context.Context, path string, answer any) error {
-	return plot.Get(ctx, p.web, "http://"+p.addr(adminPort)+path, answer)
+// get sends a GET request to the process's admin API, and decodes the response into result.
+func (p *process) get(ctx context.Context, path string, result any) error {
+	return plot.Get(ctx, p.web, "http://"+p.addr(adminPort)+path, result)
 }
 
-// output is what a command has printed.
+// output is the result of a lockstep command that the test has run: its standard output, its standard error and its exit code.
 type output struct {
 	stdout, stderr string
-	code           int // -1 if it was ended or could not be started
+	code           int // -1 if the command was killed or could not be started
 }
 
 func (o output) String() string { return strings.TrimSpace(o.stdout + "\n" + o.stderr) }
 
-// shell runs a line that begins with "lockstep ", as an operator does in the folder of the process's configuration.
+// shell runs a command line that begins with "lockstep ", in the folder that has the process's configuration file, as an operator would.
 func (p *process) shell(ctx context.Context, line string) output {
 	return p.machine.shell(ctx, p.dir, line)
 }

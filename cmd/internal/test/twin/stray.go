@@ -13,35 +13,38 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 )
 
-// strays is what was done at the brokers that clients don't use. None of it may ever reach the front.
-type strays struct {
-	// late holds, by topic, the values that were written to an old cluster that no Lockstep keeps in step.
-	late map[string][]string
-	// strayed says that something was done there which no Lockstep has certainly put right.
-	strayed bool
-	commits []groupKey
-	touched []string // the topics and groups that were changed there since all was last well
+// unusedClusterChanges tracks the writes, commits and topic changes that test steps have made straight at the brokers of the cluster that
+// the clients don't use. None of these changes may ever become visible through the front.
+type unusedClusterChanges struct {
+	// divergedValues holds, by topic, the values of records that were written to the old cluster after the switch, while no Lockstep
+	// mirrors into that cluster.
+	divergedValues map[string][]string
+	// unrepaired is true if the unused cluster was changed, and Lockstep may not have repaired the change yet.
+	unrepaired bool
+	commits    []offsetKey
+	touched    []string // the topics and groups that were changed on the unused cluster since the last "settle" step
 }
 
-// unused makes a step idle while both clusters have clients.
-func unused(do stepFunc) stepFunc {
+// skipIfSplit wraps a step, so that the step is skipped while both clusters have clients.
+func skipIfSplit(do stepFunc) stepFunc {
 	return func(r *run, ctx context.Context, s plot.Step) error {
-		if r.apart() {
-			return r.idle(s)
+		if r.isSplit() {
+			return r.skip(s)
 		}
 		return do(r, ctx, s)
 	}
 }
 
-// stray does an act there, and reports whether the brokers have accepted it.
-func (r *run) stray(ctx context.Context, a act) bool {
+// doAtUnusedCluster performs an action at the brokers of the cluster that the clients don't use. It reports whether the brokers have
+// accepted the action.
+func (r *run) doAtUnusedCluster(ctx context.Context, a action) bool {
 	c := &client{address: r.brokers(!r.onNew)}
 	defer c.close()
-	// Lockstep may undo the act before the client has seen its effect.
+	// Use a short timeout, because Lockstep may undo the action before the client has seen its effect.
 	ctx, cancel := context.WithTimeout(ctx, r.Patience/10)
 	defer cancel()
 	err := a(ctx, c)
-	r.strayed = true
+	r.unrepaired = true
 	r.Logf("it ends with %s", outcome(err))
 	return err == nil
 }
@@ -50,36 +53,37 @@ func (r *run) strayWrite(ctx context.Context, s plot.Step) error {
 	if err := r.mend(ctx); err != nil {
 		return err
 	}
-	recs := r.records(s.Args[0], s.Number(1), 1)
-	// In a partition that is not being mirrored, the write is only met by the next start. It must never reach the front.
-	p := r.follower()
+	recs := r.newBatchSpec(s.Args[0], s.Number(1), 1)
+	// If the partition is not being mirrored, Lockstep notices the write only when mirroring next begins. The record must still never
+	// become visible through the front.
+	p := r.mirroringProcess()
 	_, unseen := r.unseen[recs.topic]
-	watched := p != nil && !unseen && !r.strayed && r.mirrors(ctx, p, recs.topic, s.Number(1))
+	watched := p != nil && !unseen && !r.unrepaired && r.isMirroring(ctx, p, recs.topic, s.Number(1))
 	recs.offset, r.touched = -1, append(r.touched, recs.topic)
-	if !r.stray(ctx, func(ctx context.Context, c *client) error {
-		return c.produce(ctx, recs, [16]byte{}, anonymous(), -1, 11)
-	}) || !r.now().has(recs.topic, 0) {
+	if !r.doAtUnusedCluster(ctx, func(ctx context.Context, c *client) error {
+		return c.produce(ctx, recs, [16]byte{}, nonIdempotent(), -1, 11)
+	}) || !r.expected().has(recs.topic, 0) {
 		return nil
 	}
 	if watched {
-		return r.noticed(ctx, p, s, recs.topic, nil)
+		return r.awaitTrouble(ctx, p, s, recs.topic, nil)
 	}
 	if p != nil {
 		r.Count(plot.Events, "a write past the proxy meets a partition that may not be mirrored", 1)
 		return nil
 	}
-	if r.late[recs.topic] != nil {
-		r.late[recs.topic] = append(r.late[recs.topic], recs.value(0))
+	if r.divergedValues[recs.topic] != nil {
+		r.divergedValues[recs.topic] = append(r.divergedValues[recs.topic], recs.value(0))
 	}
-	return r.findsLate(ctx)
+	return r.checkLateExport(ctx)
 }
 
-// findsLate checks that `lockstep late` finds every record that was written to the old cluster after the switch.
-func (r *run) findsLate(ctx context.Context) error {
+// checkLateExport checks that `lockstep late export` finds every record that was written to the old cluster after the switch.
+func (r *run) checkLateExport(ctx context.Context) error {
 	p, name := r.processes[first], fmt.Sprintf("late%d.jsonl", r.step)
-	out := r.operate(ctx, p, "lockstep late export --all --output "+name)
-	exported, _ := os.ReadFile(filepath.Join(p.dir, name)) // the values below tell whether it should exist
-	for topic, values := range r.late {
+	out := r.runCommand(ctx, p, "lockstep late export --all --output "+name)
+	exported, _ := os.ReadFile(filepath.Join(p.dir, name)) // A missing file is a fault only if the loop below expects a value in it.
+	for topic, values := range r.divergedValues {
 		for _, v := range values {
 			if !strings.Contains(string(exported), base64.StdEncoding.EncodeToString([]byte(v))) && !strings.Contains(string(exported), `"`+v+`"`) {
 				return plot.Faultf("a late record is not found", "the export lacks %s of topic %s:\n%v", v, topic, out)
@@ -89,20 +93,21 @@ func (r *run) findsLate(ctx context.Context) error {
 	return nil
 }
 
-// strayCreate makes a topic on the new cluster, which the peer mirrors to the old one. That must not keep clients there.
+// strayCreate creates a topic on the new cluster, which the peer process then mirrors to the old cluster. This topic must not keep the
+// clients from switching to the new cluster.
 func (r *run) strayCreate(ctx context.Context, s plot.Step) error {
 	const topic = "own"
-	if !r.Has(peer) || r.Has(sites) || r.Has(inWaves) || r.onNew || r.now().has(topic, 0) {
-		return r.idle(s)
+	if !r.Has(peer) || r.Has(sites) || r.Has(inWaves) || r.onNew || r.expected().has(topic, 0) {
+		return r.skip(s)
 	}
-	if err := r.mend(ctx); err != nil || !r.stray(ctx, createTopic(topic, 1)) {
+	if err := r.mend(ctx); err != nil || !r.doAtUnusedCluster(ctx, createTopic(topic, 1)) {
 		return err
 	}
-	if err := errors.Join(createTopic(topic, 1)(ctx, r.plain), r.remember(ctx)); err != nil {
+	if err := errors.Join(createTopic(topic, 1)(ctx, r.plain), r.snapshotPlain(ctx)); err != nil {
 		return err
 	}
 	if err := poll(ctx, func() error {
-		got, err := r.lookAtFront(ctx, "after "+s.Verb)
+		got, err := r.snapshotFront(ctx, "after "+s.Verb)
 		if err == nil && !got.has(topic, 0) {
 			return plot.Faultf("the peer does not mirror a topic", "the front lacks %s", topic)
 		}
@@ -115,42 +120,43 @@ func (r *run) strayCreate(ctx context.Context, s plot.Step) error {
 
 func (r *run) strayChange(ctx context.Context, s plot.Step) error {
 	topic := s.Args[0]
-	r.changed(topic, 0)
+	r.markChanged(topic, 0)
 	r.touched = append(r.touched, topic)
 	if s.Verb == "stray-grow" {
-		r.stray(ctx, growTopic(topic))
+		r.doAtUnusedCluster(ctx, growTopic(topic))
 	} else {
-		r.stray(ctx, deleteTopic(topic))
-		delete(r.late, topic)
+		r.doAtUnusedCluster(ctx, deleteTopic(topic))
+		delete(r.divergedValues, topic)
 	}
 	return nil
 }
 
-// strayCommit moves a group that the clients' cluster has too. Any other group would be the other cluster's own, and
-// would rightly stay.
+// strayCommit commits an offset on the unused cluster, but only for a group that has such an offset on the clients' cluster too. Any other
+// group would belong to the unused cluster, and Lockstep would rightly keep its offset.
 func (r *run) strayCommit(ctx context.Context, s plot.Step) error {
 	k := keyOf(s)
-	if _, has := r.now().offsets[k]; !has {
-		return r.idle(s)
+	if _, has := r.expected().offsets[k]; !has {
+		return r.skip(s)
 	}
-	if r.stray(ctx, commitOffset(k, r.within(k.topic, s.Number(2), s.Number(3)), false)) {
+	if r.doAtUnusedCluster(ctx, commitOffset(k, r.offsetAfterStart(k.topic, s.Number(2), s.Number(3)), false)) {
 		r.commits, r.touched = append(r.commits, k), append(r.touched, strings.Fields(k.group)[0])
 	}
 	return nil
 }
 
-// withdrawCommits deletes the stray commits whose group has lost that offset on the clients' cluster.
-func (r *run) withdrawCommits(ctx context.Context) {
-	r.commits = slices.DeleteFunc(r.commits, func(k groupKey) bool {
-		_, has := r.now().offsets[k]
+// deleteOrphanedCommits deletes each offset that strayCommit has committed, if the group no longer has an offset for that partition on the
+// clients' cluster.
+func (r *run) deleteOrphanedCommits(ctx context.Context) {
+	r.commits = slices.DeleteFunc(r.commits, func(k offsetKey) bool {
+		_, has := r.expected().offsets[k]
 		if !has {
-			r.stray(ctx, deleteOffset(k))
+			r.doAtUnusedCluster(ctx, deleteOffset(k))
 		}
 		return !has
 	})
 }
 
 func (r *run) strayDeleteGroup(ctx context.Context, s plot.Step) error {
-	r.stray(ctx, deleteGroup(groupName(s.Args[0])))
+	r.doAtUnusedCluster(ctx, deleteGroup(groupName(s.Args[0])))
 	return nil
 }

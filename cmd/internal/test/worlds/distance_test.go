@@ -26,11 +26,11 @@ func runFar(t *testing.T, setting string, f func(slowSite)) {
 func TestTheCheckNamesASmallWindowAtADistance(t *testing.T) {
 	for setting, small := range map[string]bool{"102400": true, "1048576": false, "-1": false} {
 		runFar(t, setting, func(s slowSite) {
-			require.NotContains(s, s.Says("check --wide", 0, ""), tcpwindow.Setting)
+			require.NotContains(s, s.Expect("check --wide", 0, ""), tcpwindow.Setting)
 			for _, far := range []string{"old", "new"} {
 				s.Net.Mend()
 				s.Net.SetLink(far, "clients", simnet.Link{Delay: 100 * time.Millisecond})
-				said := s.Says("check --wide", 0, "")
+				said := s.Expect("check --wide", 0, "")
 				if small {
 					require.Regexp(s, `(?s)TCP window.*100\W+ms.*socket.send.buffer.bytes=-1\W+on\W+cluster\W+old`, said)
 				} else {
@@ -50,13 +50,13 @@ func TestABacklogIsReadInRangesBothWays(t *testing.T) {
 			s.Net.SetLink(way[1], way[0], simnet.Link{Delay: roundTrip / 2})
 			s.Kill(i) // its connections know the shorter round trip
 			s.Serve(i)
-			s.ComesTo("switch --check --to "+way[1], 0, "yes")
+			s.ExpectEventually("switch --check --to "+way[1], 0, "yes")
 			s.put(s.writer([]string{s.Source.Addr(0), s.Front("dc1")}[i]), records, size)
 			began := time.Now()
 			s.awaitStored(s.Sites[1-i].Cluster, "far", int64(i+1)*records)
 			require.Less(s, time.Since(began), records*size/tcpwindow.Stock*roundTrip/4)
 			s.Net.Mend()
-			s.Says("verify", 0, "")
+			s.Expect("verify", 0, "")
 			s.Switch("dc1", "--to "+way[1])
 		}
 	})

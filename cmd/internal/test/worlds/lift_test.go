@@ -124,14 +124,14 @@ func TestALiftBehindAFailoverIsNoDispute(t *testing.T) {
 }
 
 func TestALiftMovesNoWave(t *testing.T) {
-	onBothClusters(t, estate.Protected, func(s *estate.Site, c *estate.Crowd) {
+	onBothClusters(t, estate.Protected, func(s *estate.Deployment, c *estate.Workload) {
 		const both = `on cluster old: 1 topic protected now \(in\).*on cluster new: 1 topic protected now \(out\)`
-		s.ComesTo("status", 0, both)
-		s.Says("lift --for 1h", 0, "the clients on new go on without old.*the clients on old go on without new")
+		s.ExpectEventually("status", 0, both)
+		s.Expect("lift --for 1h", 0, "the clients on new go on without old.*the clients on old go on without new")
 		time.Sleep(20 * time.Second)
-		s.Says("status", 0, "The clients of middle, sinks are on new, and the others on old.*no topic is protected.*no topic is protected")
-		s.Says("lift --end", 0, "")
-		s.ComesTo("status", 0, both)
+		s.Expect("status", 0, "The clients of middle, sinks are on new, and the others on old.*no topic is protected.*no topic is protected")
+		s.Expect("lift --end", 0, "")
+		s.ExpectEventually("status", 0, both)
 		s.Switch("dc1") // the audit reads all topics on one cluster
 		s.Audit(c)
 	})

@@ -89,9 +89,9 @@ func TestUpgradedSeatsOfAnAttemptThatIsGivenUpHinderNoSwitch(t *testing.T) {
 		a.join("never", "a", kgo.ServerSideBalancer(), kgo.DisableAutoCommit())
 		a.unnoticed(func() {
 			refusal.Store(kerr.GroupIDNotFound)
-			a.Says("switch --to new", exitFailed, unwrapped(`group "?never"? .*group.consumer.migration.policy.* may skip records`))
+			a.Expect("switch --to new", exitFailed, unwrapped(`group "?never"? .*group.consumer.migration.policy.* may skip records`))
 			refusal.Store(kerr.CoordinatorLoadInProgress)
-			a.Says("switch --to new", exitFailed, "Given up")
+			a.Expect("switch --to new", exitFailed, "Given up")
 			refusal.Store(nil)
 			a.moveTo("new")
 		})
@@ -102,7 +102,7 @@ func TestAGroupWithABrokersRegexIsNamed(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.join("g", "a", kgo.ServerSideBalancer(), kgo.ConsumeTopics("^in$"), kgo.ConsumeRegex(), kgo.DisableAutoCommit())
 		a.unnoticed(func() {
-			a.Says("switch --to new", exitFailed, unwrapped(`Refused: .*group "?g"? .*regular expression.* may skip records`))
+			a.Expect("switch --to new", exitFailed, unwrapped(`Refused: .*group "?g"? .*regular expression.* may skip records`))
 		})
 	})
 }
@@ -123,7 +123,7 @@ func TestMembersOutlastAFrontThatStaysShut(t *testing.T) {
 						For:         80 * time.Second,
 					})()
 					began := time.Now()
-					a.Says("switch --to new --max-pause "+pause, exit, "")
+					a.Expect("switch --to new --max-pause "+pause, exit, "")
 					require.Greater(a, time.Since(began), 70*time.Second)
 				})
 			})

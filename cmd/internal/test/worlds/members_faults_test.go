@@ -43,9 +43,9 @@ func TestNobodySkipsInSilence(t *testing.T) {
 			return map[string]*kerr.Error{"cache": kerr.GroupAuthorizationFailed, "eager": kerr.GroupMaxSizeReached}[q.Group]
 		})
 		a.unnoticed(func() {
-			require.NotContains(a, a.Says("switch --to new", exitFailed, unwrapped(skips+".*--force")), "held back for")
+			require.NotContains(a, a.Expect("switch --to new", exitFailed, unwrapped(skips+".*--force")), "held back for")
 		})
-		a.Says("switch --to new --force", 0, unwrapped(skips+`.*group "?eager"? .*read again what they have not committed`))
+		a.Expect("switch --to new --force", 0, unwrapped(skips+`.*group "?eager"? .*read again what they have not committed`))
 	})
 }
 
@@ -53,9 +53,9 @@ func TestStatusAndFailoverNameGroupsWithoutOffsets(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.joinAll()
 		time.Sleep(time.Minute)
-		a.Log(a.Says("status --check", 0, unwrapped("1 group that may skip records at a failover.*cache")))
+		a.Log(a.Expect("status --check", 0, unwrapped("1 group that may skip records at a failover.*cache")))
 		a.Lose("old")
-		a.Log(a.ComesTo("switch --to new --lost", 0, unwrapped(`members of group "?cache"? join again, and may skip records`)))
+		a.Log(a.ExpectEventually("switch --to new --lost", 0, unwrapped(`members of group "?cache"? join again, and may skip records`)))
 		out, _ := a.Run("status")
 		require.NotContains(a, out, "may skip")
 	})
@@ -111,11 +111,11 @@ func TestAnAttemptThatIsGivenUpLeavesNoSeats(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.joinAll()
 		a.unnoticed(func() {
-			a.Says("switch --to new --max-pause 10ms", exitFailed, "Given up")
+			a.Expect("switch --to new --max-pause 10ms", exitFailed, "Given up")
 			time.Sleep(2 * time.Second)
 			require.Zero(a, a.members(a.Destination, "static"))
 			require.Empty(a, a.seatNotes(a.Destination))
-			a.Says("switch --to new --max-pause 10ms", exitFailed, "Given up")
+			a.Expect("switch --to new --max-pause 10ms", exitFailed, "Given up")
 			a.moveTo("new")
 		})
 	})
@@ -185,7 +185,7 @@ func TestADeadDriversSeatsHinderNoFailover(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		a.killDriver(func() { a.Source.Down(); a.running.Go(func() { a.Kill(1) }) })
 		require.Equal(a, 2, a.members(a.Destination, "dynamic"))
-		require.NotContains(a, a.ComesTo("switch --to new --lost", 0, "Switched"), "not carried over")
+		require.NotContains(a, a.ExpectEventually("switch --to new --lost", 0, "Switched"), "not carried over")
 		a.unnoticed(func() {})
 		require.Equal(a, 2, a.members(a.Destination, "dynamic"))
 	})
@@ -217,7 +217,7 @@ func TestAPauseThatRunsOutEvictsNobody(t *testing.T) {
 		})
 		noticed := a.through(func() {
 			defer a.at("prepared", func() { loading.Store(true); member.ForceRebalance(); time.Sleep(time.Second) })()
-			a.Says("switch --to new", exitFailed, "Given up.*--max-pause")
+			a.Expect("switch --to new", exitFailed, "Given up.*--max-pause")
 		})
 		require.NotContains(a, noticed, "lost")
 	})

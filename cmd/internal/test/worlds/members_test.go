@@ -25,7 +25,7 @@ import (
 
 // audience is a producer of numbers, and groups that read them from the log's end on.
 type audience struct {
-	*estate.Site
+	*estate.Deployment
 	ctx     context.Context
 	running sync.WaitGroup
 
@@ -36,9 +36,9 @@ type audience struct {
 }
 
 func withAudience(t *testing.T, keys string, f func(*audience)) {
-	onTopics(t, world.TwoSites, keys, func(s *estate.Site) {
+	onTopics(t, world.TwoSites, keys, func(s *estate.Deployment) {
 		ctx, cancel := context.WithCancel(s.Context())
-		a := &audience{Site: s, ctx: ctx, got: map[string][]int{}}
+		a := &audience{Deployment: s, ctx: ctx, got: map[string][]int{}}
 		defer a.running.Wait()
 		defer cancel()
 		producer := s.Connect("producer", s.Front("dc1"),
@@ -51,7 +51,7 @@ func withAudience(t *testing.T, keys string, f func(*audience)) {
 				}
 			}
 		})
-		s.ComesTo("status --check", 0, "")
+		s.ExpectEventually("status --check", 0, "")
 		f(a)
 	}, "in")
 }
@@ -173,7 +173,7 @@ func TestMembersDontNoticeSwitches(t *testing.T) {
 	withAudience(t, estate.WithWaves(), func(a *audience) {
 		a.joinAll()
 		a.unnoticed(func() {
-			a.Says("switch --to new --check --wide", 0, "the members of 6 running groups move along")
+			a.Expect("switch --to new --check --wide", 0, "the members of 6 running groups move along")
 			for _, to := range []string{"new", "old", "new"} {
 				a.moveTo(to)
 			}
@@ -209,7 +209,7 @@ func TestMembersMoveInAWave(t *testing.T) {
 				a.Switch("readers", "--to", to)
 			}
 			a.moveTo("new")
-			cutOut(a.Site)
+			cutOut(a.Deployment)
 			a.moveTo("old")
 		})
 	})

@@ -133,15 +133,15 @@ func TestNamesThatClientsChooseNeverBecomeCommands(t *testing.T) {
 		t.Run(string(shape), func(t *testing.T) {
 			t.Parallel()
 			world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
-				r := &nameReader{Site: siteWithLogins(w, shape), verbs: verbs, to: to, shown: map[string][]string{}}
-				r.Says("waves --watch", 0, "are watching")
+				r := &nameReader{Deployment: siteWithLogins(w, shape), verbs: verbs, to: to, shown: map[string][]string{}}
+				r.Expect("waves --watch", 0, "are watching")
 				r.chooseNames()
-				r.ComesTo("status", 0, "open transaction")
+				r.ExpectEventually("status", 0, "open transaction")
 				time.Sleep(2 * time.Minute) // the fronts' notes, the warnings and the stored checks have come by then
 				r.readAll()
 				r.readProposal()
 
-				r.ComesTo("switch --mirror dc1 --force --abort-transactions --to "+to, 0, "Switched")
+				r.ExpectEventually("switch --mirror dc1 --force --abort-transactions --to "+to, 0, "Switched")
 				time.Sleep(time.Minute)
 				r.readAll()
 
@@ -158,7 +158,7 @@ func TestNamesThatClientsChooseNeverBecomeCommands(t *testing.T) {
 }
 
 // siteWithLogins returns a site whose destination lacks the clients' user, so that Lockstep has something to say about it.
-func siteWithLogins(w *world.World, shape world.Shape) *estate.Site {
+func siteWithLogins(w *world.World, shape world.Shape) *estate.Deployment {
 	password := filepath.Join(w.TempDir(), "password")
 	require.NoError(w, os.WriteFile(password, []byte("own"), 0o600))
 	s := estate.Start(w, estate.Options{
@@ -168,13 +168,13 @@ func siteWithLogins(w *world.World, shape world.Shape) *estate.Site {
 		FakeOf:      [2][]kfake.Opt{{kfake.Superuser("PLAIN", chosen("user"), appPassword)}},
 		ClusterKeys: fmt.Sprintf(", sasl: {mechanism: PLAIN, username: lockstep, password_file: %q}", password),
 	})
-	s.ComesTo("status --check", 0, "")
+	s.ExpectEventually("status --check", 0, "")
 	return s
 }
 
 // nameReader reads outputs, and notes in which of them each kind of name stands.
 type nameReader struct {
-	*estate.Site
+	*estate.Deployment
 	verbs map[string]string
 	to    string      // the destination, as a switch calls it
 	at    *world.Node // the instance that is asked
@@ -298,7 +298,7 @@ func (r *nameReader) readProposal() {
 	var file struct {
 		Waves []struct{ Clients struct{ IDs []string } }
 	}
-	out := r.Says("waves", 0, "waves:")
+	out := r.Expect("waves", 0, "waves:")
 	require.NoError(r, yaml.Unmarshal([]byte(out), &file), out)
 	require.NotEmpty(r, file.Waves, out)
 	require.Regexp(r, "^(?:"+strings.Join(file.Waves[0].Clients.IDs, "|")+")$", chosen("client"))

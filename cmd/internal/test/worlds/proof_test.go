@@ -22,7 +22,7 @@ import (
 
 const assured = "Nothing is missing."
 
-func onTopics(t *testing.T, shape world.Shape, keys string, f func(*estate.Site), topics ...string) {
+func onTopics(t *testing.T, shape world.Shape, keys string, f func(*estate.Deployment), topics ...string) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		f(estate.Start(w, estate.Options{Shape: shape, Topics: topics, Mirrors: []estate.Mirror{{Name: "dc1", Keys: keys}}}))
@@ -52,8 +52,8 @@ func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
 		{act: "create", moment: "pointed", question: "topics", want: moved, says: "did not list its topics"},
 	} {
 		t.Run(fmt.Sprint(c.act, " ", c.moment, " ", c.question, c.flags), func(t *testing.T) {
-			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
-				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Deployment) {
+				s.ExpectEventually("switch --to new --check --wide", 0, "every partition is MIRRORING")
 				m := world.Meddling{
 					From:        s.Source,
 					To:          s.Destination,
@@ -96,12 +96,12 @@ func TestW39TheWayBackOvertakesTheLastReading(t *testing.T) {
 		{"none", assured, 1000},
 	} {
 		t.Run(fmt.Sprint(c.act, " ", c.more), func(t *testing.T) {
-			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Deployment) {
 				require.NoError(s, s.Source.CreateTopic("more", c.more, nil))
 				writer := s.Connect("writer", s.Front("dc1"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 				require.NoError(s, writer.ProduceSync(s.Context(), &kgo.Record{Topic: "alpha"}).FirstErr())
-				s.ComesTo("status --check", 0, "of 2 topics")
-				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+				s.ExpectEventually("status --check", 0, "of 2 topics")
+				s.ExpectEventually("switch --to new --check --wide", 0, "every partition is MIRRORING")
 				time.Sleep(checkpointed)
 				end := s.Meddle(world.Meddling{
 					From:        s.Source,
@@ -142,21 +142,21 @@ func hide(c *world.Cluster, topic string, all func() []string) {
 }
 
 func TestW39AHiddenTopicIsNamed(t *testing.T) {
-	onTopics(t, world.Alone, estate.WithWaves(), func(s *estate.Site) {
+	onTopics(t, world.Alone, estate.WithWaves(), func(s *estate.Deployment) {
 		hide(s.Source, "payments", func() []string { return []string{"alpha"} })
 		require.NoError(s, s.Source.CreateTopic("payments", 1, nil))
 		const named = "topic payments is not mirrored, because Lockstep's user may not describe it"
-		s.ComesTo("switch --mirror dc1 --check", 0, "(?s)Ready to switch: yes.*"+named)
-		s.ComesTo("status --check", 4, "Not ready to fail over: 1 topic hidden from Lockstep; the loss is unknown")
-		require.NotContains(s, s.Says("switch --mirror dc1 --json", 0, `"warnings".*`+named), "Nothing is missing")
+		s.ExpectEventually("switch --mirror dc1 --check", 0, "(?s)Ready to switch: yes.*"+named)
+		s.ExpectEventually("status --check", 4, "Not ready to fail over: 1 topic hidden from Lockstep; the loss is unknown")
+		require.NotContains(s, s.Expect("switch --mirror dc1 --json", 0, `"warnings".*`+named), "Nothing is missing")
 	}, "alpha")
 }
 
 func TestW39WithoutLogDirectoriesTheAssuranceHasAReservation(t *testing.T) {
-	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Deployment) {
 		refuse(s.Source, &kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code})
-		s.ComesTo("switch --to new --check", 0, "(?s)Ready to switch: yes.*not known whether cluster old hides topics")
-		s.Says("switch --to new --json",
+		s.ExpectEventually("switch --to new --check", 0, "(?s)Ready to switch: yes.*not known whether cluster old hides topics")
+		s.Expect("switch --to new --json",
 			0, "Nothing is missing but what the mirror leaves out: any topic that Lockstep's user may not describe")
 	}, "alpha")
 }
@@ -175,7 +175,7 @@ func refuse(c *world.Cluster, answer kmsg.Response) {
 func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 	t.Parallel()
 	const lost, unknown = "retention has deleted old records from the copy of logs", "not known whether the copy of logs-0 has the oldest records"
-	noTimestamps := func(s *estate.Site) {
+	noTimestamps := func(s *estate.Deployment) {
 		s.Source.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			s.Source.KeepControl()
 			q := req.(*kmsg.ListOffsetsRequest)
@@ -189,13 +189,13 @@ func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 			return answer, nil, true
 		})
 	}
-	noSizes := func(s *estate.Site) {
+	noSizes := func(s *estate.Deployment) {
 		refuse(s.Destination, &kmsg.DescribeLogDirsResponse{ErrorCode: kerr.ClusterAuthorizationFailed.Code})
 	}
 	for name, c := range map[string]struct {
 		bytes string
 		age   time.Duration // of the deleted records
-		spoil func(*estate.Site)
+		spoil func(*estate.Deployment)
 		says  string
 	}{
 		"young":                    {bytes: "-1", says: lost},
@@ -205,7 +205,7 @@ func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 		"without a size":           {bytes: "1000000000", spoil: noSizes, says: unknown},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Deployment) {
 				require.NoError(s, s.Source.CreateTopic("logs", 1, map[string]string{
 					"retention.ms":    "3600000",
 					"retention.bytes": c.bytes,
@@ -217,15 +217,15 @@ func TestW39ASettingDoesNotExcuseOldRecords(t *testing.T) {
 						Timestamp: time.Now().Add(-age),
 					}).FirstErr())
 				}
-				s.ComesTo("status --check", 0, "of 2 topics")
-				s.ComesTo("switch --to new --check --wide", 0, "every partition is MIRRORING")
+				s.ExpectEventually("status --check", 0, "of 2 topics")
+				s.ExpectEventually("switch --to new --check --wide", 0, "every partition is MIRRORING")
 				time.Sleep(checkpointed)
 				if c.spoil != nil {
 					c.spoil(s)
 				}
 				_, err := s.Admin(s.Destination).DeleteRecords(s.Context(), kadm.Offsets{"logs": {0: {Topic: "logs", At: 2}}})
 				require.NoError(s, err)
-				out := s.Says("switch --to new --json", 0, c.says)
+				out := s.Expect("switch --to new --json", 0, c.says)
 				require.Equal(s, c.says == assured, strings.Contains(out, "Nothing is missing"), out)
 			}, "alpha")
 		})
@@ -236,13 +236,13 @@ func TestW39ADetachedWaveDoesNotHoldUpTheNextSwitch(t *testing.T) {
 	for name, keys := range map[string]string{"translated": "", "same offsets": ", same_offsets: {enabled: true}"} {
 		t.Run(name, func(t *testing.T) {
 			onTopics(t, world.Alone, estate.WithWaves("{name: billing, clients: {ids: [biller]}, topics: [bills]}")+keys,
-				func(s *estate.Site) {
+				func(s *estate.Deployment) {
 					biller := s.Connect("biller", s.Front("dc1"))
 					require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
 					s.Switch("billing")
 					require.NoError(s, biller.ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
 					biller.Close()
-					s.ComesTo("detach --topic bills", 0, "Detached")
+					s.ExpectEventually("detach --topic bills", 0, "Detached")
 					require.NoError(s, s.Connect("biller", s.Destination.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
 					require.Contains(s, s.Switch("dc1"), assured)
 				}, "bills", "stay")
@@ -251,37 +251,37 @@ func TestW39ADetachedWaveDoesNotHoldUpTheNextSwitch(t *testing.T) {
 }
 
 func TestW39TheAssuranceNamesWhatTheMirrorLeavesOut(t *testing.T) {
-	onTopics(t, world.TwoSites, `topics: {include: [".*"]}`, func(s *estate.Site) {
-		s.ComesTo("switch --to new --check", 0, `leaves topic __debezium-heartbeat\.shop behind`)
-		s.Says("switch --to new --json", 0, `Nothing is missing but what the mirror leaves out: topic __debezium-heartbeat\.shop\.`)
+	onTopics(t, world.TwoSites, `topics: {include: [".*"]}`, func(s *estate.Deployment) {
+		s.ExpectEventually("switch --to new --check", 0, `leaves topic __debezium-heartbeat\.shop behind`)
+		s.Expect("switch --to new --json", 0, `Nothing is missing but what the mirror leaves out: topic __debezium-heartbeat\.shop\.`)
 	}, "alpha", "__debezium-heartbeat.shop")
 }
 
 func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 	t.Parallel()
 	const keys = `topics: {include: [".*"]}, waves: [{name: billing, clients: {ids: [biller]}, topics: ["billing-.*"]}]`
-	write := func(s *estate.Site, topic string) {
+	write := func(s *estate.Deployment, topic string) {
 		require.NoError(s, s.Connect("stray", s.Source.Addr(0)).ProduceSync(s.Context(), &kgo.Record{Topic: topic}).FirstErr())
 	}
 	t.Run("a namesake", func(t *testing.T) {
-		onTopics(t, world.TwoSites, keys, func(s *estate.Site) {
+		onTopics(t, world.TwoSites, keys, func(s *estate.Deployment) {
 			s.Switch("billing", "--to new")
 			require.NoError(s, s.Source.CreateTopic("billing-b", 1, nil))
-			s.ComesTo("switch --to new --check", 0, "Ready to switch: yes")
+			s.ExpectEventually("switch --to new --check", 0, "Ready to switch: yes")
 			write(s, "billing-b")
 			require.NoError(s, s.Destination.CreateTopic("billing-b", 1, nil))
-			s.Says("switch --to new --json", 1, `"refused".*billing-b belongs to clients that have moved`)
-			require.NotContains(s, s.Says("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`),
+			s.Expect("switch --to new --json", 1, `"refused".*billing-b belongs to clients that have moved`)
+			require.NotContains(s, s.Expect("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`),
 				"Nothing is missing")
 		}, "billing-a", "stay")
 	})
 	t.Run("late records", func(t *testing.T) {
-		onTopics(t, world.Alone, keys, func(s *estate.Site) {
+		onTopics(t, world.Alone, keys, func(s *estate.Deployment) {
 			s.Switch("billing")
 			write(s, "billing-a")
-			s.Says("switch --mirror dc1 --json",
+			s.Expect("switch --mirror dc1 --json",
 				1, `"refused".*billing-a was written to past the front.*lockstep late append --topic billing-a`)
-			s.Says("late append --topic billing-a", 0, "1 record")
+			s.Expect("late append --topic billing-a", 0, "1 record")
 			require.Contains(s, s.Switch("dc1"), assured)
 		}, "billing-a", "stay")
 	})
@@ -289,10 +289,10 @@ func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 
 func TestW39ZeroLossNamesTheTopicsThatItCannotCover(t *testing.T) {
 	onTopics(t, world.TwoSites, `topics: {include: [".*"], exclude: [other]}, zero_loss: {topics: [".*"], transactions: true}`,
-		func(s *estate.Site) {
-			s.ComesTo("status", 0, "Transactions are protected, except in __beats")
+		func(s *estate.Deployment) {
+			s.ExpectEventually("status", 0, "Transactions are protected, except in __beats")
 			s.Lose("old")
-			s.ComesTo("switch --to new --lost --json",
+			s.ExpectEventually("switch --to new --lost --json",
 				0, "is missing in alpha[,.] .*In the mirrored topics, except in __beats, every transaction")
 		}, "alpha", "__beats")
 }

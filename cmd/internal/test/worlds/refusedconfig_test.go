@@ -24,7 +24,7 @@ func TestARefusedRetentionIsAWarning(t *testing.T) {
 			Topics:  []string{"alpha"},
 			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
 		})
-		s.ComesTo("status --check", 0, "")
+		s.ExpectEventually("status --check", 0, "")
 		s.Destination.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			s.Destination.KeepControl()
 			r, resp := req.(*kmsg.IncrementalAlterConfigsRequest).Resources[0], req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
@@ -41,8 +41,8 @@ func TestARefusedRetentionIsAWarning(t *testing.T) {
 		require.NoError(s, err)
 		time.Sleep(70 * time.Second) // a topic outlasts one failed sync anyway
 		require.NoError(s, s.Connect("writer", s.Front("dc1")).ProduceSync(s.Context(), &kgo.Record{Topic: "alpha", Value: []byte("after")}).FirstErr())
-		s.ComesTo("verify", 0, "1 record")
-		s.Says("status", 0, "retention.ms=2592000000")
+		s.ExpectEventually("verify", 0, "1 record")
+		s.Expect("status", 0, "retention.ms=2592000000")
 		require.Regexp(s, `differs\s+from\s+its\s+source\s+in\s+retention.ms`, s.Switch("dc1", "--to new"))
 	})
 }

@@ -27,12 +27,12 @@ const (
 func TestASwitchWaitsForTheFillOfANewTopic(t *testing.T) {
 	for _, policy := range []string{"delete", "compact"} {
 		t.Run(policy, func(t *testing.T) {
-			onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
-				s.ComesTo(checkToNew, 0, "yes")
+			onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
+				s.ExpectEventually(checkToNew, 0, "yes")
 				_, err := s.Admin(s.Source).CreateTopic(s.Context(), 3, 1, map[string]*string{"cleanup.policy": &policy}, "fresh")
 				require.NoError(s, err)
-				s.Says("switch --to new", 0, "Switched")
-				require.NotContains(s, s.ComesTo("detach --topic fresh", 0, "Detached"), "translat")
+				s.Expect("switch --to new", 0, "Switched")
+				require.NotContains(s, s.ExpectEventually("detach --topic fresh", 0, "Detached"), "translat")
 			}, "pay")
 		})
 	}
@@ -41,14 +41,14 @@ func TestASwitchWaitsForTheFillOfANewTopic(t *testing.T) {
 func TestASwitchDoesNotWaitForALongFill(t *testing.T) {
 	onTopics(t, world.TwoSites,
 		everyTopic+", max_bytes_per_second: 64KiB, same_offsets: {enabled: true, room: 2000000000, room_for: [a, b]}",
-		func(s *estate.Site) {
-			s.ComesTo("status", 0, "4 partitions being filled")
-			require.NotContains(s, s.Says("switch --to new", 1, `2 topics \(a, b\) are still being filled`), "Waiting")
+		func(s *estate.Deployment) {
+			s.ExpectEventually("status", 0, "4 partitions being filled")
+			require.NotContains(s, s.Expect("switch --to new", 1, `2 topics \(a, b\) are still being filled`), "Waiting")
 		}, "a", "b")
 }
 
 // payAt writes a record to pay-0, in a transaction if there is an id.
-func payAt(s *estate.Site, address, id, value string) {
+func payAt(s *estate.Deployment, address, id, value string) {
 	opts := []kgo.Opt{kgo.RecordPartitioner(kgo.ManualPartitioner())}
 	if id != "" {
 		opts = append(opts, kgo.TransactionalID(id))
@@ -64,14 +64,14 @@ func payAt(s *estate.Site, address, id, value string) {
 }
 
 // firstHoles gives a copy that has begun without room the records 0, 1 and 2, each in a transaction.
-func firstHoles(s *estate.Site) {
-	s.ComesTo(checkToNew, 0, "yes")
+func firstHoles(s *estate.Deployment) {
+	s.ExpectEventually(checkToNew, 0, "yes")
 	for i := range 3 {
 		payAt(s, s.Front("dc1"), "pay", fmt.Sprint(i))
 	}
 }
 
-func paidAtBrokers(s *estate.Site) (values []string) {
+func paidAtBrokers(s *estate.Deployment) (values []string) {
 	starts, err := s.Admin(s.Destination).ListStartOffsets(s.Context(), "pay")
 	require.NoError(s, err)
 	for _, r := range s.Destination.Stored("pay", 0) {
@@ -83,41 +83,41 @@ func paidAtBrokers(s *estate.Site) (values []string) {
 }
 
 // commitBooks gives a group an offset on both clusters.
-func commitBooks(s *estate.Site, offset int64) {
+func commitBooks(s *estate.Deployment, offset int64) {
 	var at kadm.Offsets
 	at.AddOffset("pay", 0, offset, -1)
 	require.NoError(s, s.Admin(s.Source).CommitAllOffsets(s.Context(), "books", at))
 	time.Sleep(time.Second)
-	s.Says("groups sync --all", 0, "")
+	s.Expect("groups sync --all", 0, "")
 	require.Equal(s, offset, booksAt(s))
 }
 
-func booksAt(s *estate.Site) int64 {
+func booksAt(s *estate.Deployment) int64 {
 	offsets, err := s.Admin(s.Destination).FetchOffsets(s.Context(), "books")
 	require.NoError(s, err)
 	return offsets["pay"][0].At
 }
 
-func leavesWhole(s *estate.Site) {
-	require.NotContains(s, s.ComesTo("detach --topic pay", 0, "Detached"), "translat")
+func leavesWhole(s *estate.Deployment) {
+	require.NotContains(s, s.ExpectEventually("detach --topic pay", 0, "Detached"), "translat")
 	require.Equal(s, []string{"0", "1", "2"}, paidAtBrokers(s))
 }
 
 func TestH35FirstTransactionsGetRoom(t *testing.T) {
-	for name, meanwhile := range map[string]func(*estate.Site){
-		"calm":    func(s *estate.Site) { s.Says("status --check", 4, "being filled") },
-		"restart": func(s *estate.Site) { s.Kill(0); s.Serve(0); s.ComesTo(checkToNew, 0, "yes") },
-		"pause":   func(s *estate.Site) { s.Says("pause --all", 0, ""); s.Says("resume --all", 0, "") },
-		"forced":  func(s *estate.Site) { s.Says("switch --to new --force --max-pause 100ms", 1, "Given up") },
+	for name, meanwhile := range map[string]func(*estate.Deployment){
+		"calm":    func(s *estate.Deployment) { s.Expect("status --check", 4, "being filled") },
+		"restart": func(s *estate.Deployment) { s.Kill(0); s.Serve(0); s.ExpectEventually(checkToNew, 0, "yes") },
+		"pause":   func(s *estate.Deployment) { s.Expect("pause --all", 0, ""); s.Expect("resume --all", 0, "") },
+		"forced":  func(s *estate.Deployment) { s.Expect("switch --to new --force --max-pause 100ms", 1, "Given up") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
+			onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
 				firstHoles(s)
 				commitBooks(s, 4)
-				s.ComesTo(checkToNew, 1, "pay is still being filled")
+				s.ExpectEventually(checkToNew, 1, "pay is still being filled")
 				time.Sleep(2 * time.Second)
 				meanwhile(s)
-				s.Says("switch --to new", 0, "Switched")
+				s.Expect("switch --to new", 0, "Switched")
 				require.EqualValues(s, 4, booksAt(s))
 				leavesWhole(s)
 			}, "pay")
@@ -128,12 +128,12 @@ func TestH35FirstTransactionsGetRoom(t *testing.T) {
 func TestH35RoomIsMadeUnderRunningClients(t *testing.T) {
 	for _, wait := range []time.Duration{2 * time.Second, 4 * time.Second, 6 * time.Second, 20 * time.Second} {
 		t.Run(wait.String(), func(t *testing.T) {
-			onTopics(t, world.TwoSites, everyTopic+", same_offsets: {enabled: true, room: 20000}", func(s *estate.Site) {
-				s.ComesTo(checkToNew, 0, "yes")
-				c := s.Crowd(func(string) string { return "dc1" }, estate.App{ID: "feed", Writes: []string{"in"}},
+			onTopics(t, world.TwoSites, everyTopic+", same_offsets: {enabled: true, room: 20000}", func(s *estate.Deployment) {
+				s.ExpectEventually(checkToNew, 0, "yes")
+				c := s.StartWorkload(func(string) string { return "dc1" }, estate.App{ID: "feed", Writes: []string{"in"}},
 					estate.App{ID: "job", Reads: []string{"in"}, Writes: []string{"pay"}}, estate.App{ID: "books", Reads: []string{"pay"}})
 				time.Sleep(wait)
-				s.Says("switch --to new", 0, "Switched")
+				s.Expect("switch --to new", 0, "Switched")
 				s.Switch("dc1", "--to old")
 				s.Audit(c)
 				if wait > 10*time.Second {
@@ -146,41 +146,41 @@ func TestH35RoomIsMadeUnderRunningClients(t *testing.T) {
 
 func TestH35AForeignRecordIsNotDeletedForRoom(t *testing.T) {
 	t.Run("before", func(t *testing.T) {
-		onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
-			s.ComesTo(checkToNew, 0, "yes")
+		onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
+			s.ExpectEventually(checkToNew, 0, "yes")
 			payAt(s, s.Destination.Addr(0), "", "foreign")
 			firstHoles(s)
-			s.ComesTo(checkToNew, 1, recopyAdvice+`(?s:.*)by\s+others`)
+			s.ExpectEventually(checkToNew, 1, recopyAdvice+`(?s:.*)by\s+others`)
 			require.Contains(s, paidAtBrokers(s), "foreign")
 		}, "pay")
 	})
 	t.Run("during the fill", func(t *testing.T) {
-		onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
+		onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
 			firstHoles(s)
-			s.ComesTo(checkToNew, 1, "pay is still being filled")
+			s.ExpectEventually(checkToNew, 1, "pay is still being filled")
 			time.Sleep(3 * time.Second)
 			payAt(s, s.Destination.Addr(0), "", "foreign")
-			s.ComesTo(checkToNew, 0, "yes")
+			s.ExpectEventually(checkToNew, 0, "yes")
 			require.Equal(s, []string{"foreign", "0", "1", "2"}, paidAtBrokers(s))
 		}, "pay")
 	})
 }
 
 func TestH35AStandbyGetsRoomOnlyByCommand(t *testing.T) {
-	onTopics(t, world.TwoSites, slowFills+", zero_loss: {topics: [other]}", func(s *estate.Site) {
+	onTopics(t, world.TwoSites, slowFills+", zero_loss: {topics: [other]}", func(s *estate.Deployment) {
 		firstHoles(s)
-		s.ComesTo(checkToNew, 1, recopyAdvice+`(?s:.*)standby`)
+		s.ExpectEventually(checkToNew, 1, recopyAdvice+`(?s:.*)standby`)
 		require.NotContains(s, s.Logged(0), copiedAgain)
-		s.Says("recopy --topic pay", 0, "copies pay again")
-		s.Says("switch --to new", 0, "Switched")
+		s.Expect("recopy --topic pay", 0, "copies pay again")
+		s.Expect("switch --to new", 0, "Switched")
 		leavesWhole(s)
 	}, "pay", "other")
 }
 
 func TestARecopyGivesRoomForHolesThatNoSampleFinds(t *testing.T) {
-	onTopics(t, world.TwoSites, slowFills+", zero_loss: {topics: [other]}", func(s *estate.Site) {
+	onTopics(t, world.TwoSites, slowFills+", zero_loss: {topics: [other]}", func(s *estate.Deployment) {
 		firstHoles(s)
-		s.ComesTo(checkToNew, 1, recopyAdvice)
+		s.ExpectEventually(checkToNew, 1, recopyAdvice)
 		var below kadm.Offsets
 		below.AddOffset("pay", 0, 6, -1)
 		_, err := s.Admin(s.Source).DeleteRecords(s.Context(), below)
@@ -189,7 +189,7 @@ func TestARecopyGivesRoomForHolesThatNoSampleFinds(t *testing.T) {
 			s.Source.KeepControl()
 			return q.ResponseKind(), nil, true // the brokers have forgotten the producer
 		})
-		s.Says("recopy --topic pay --discard-local", 0, "copies pay again")
+		s.Expect("recopy --topic pay --discard-local", 0, "copies pay again")
 		time.Sleep(time.Minute)
 		ends, err := s.Admin(s.Destination).ListEndOffsets(s.Context(), "pay")
 		require.NoError(s, err)
@@ -198,13 +198,13 @@ func TestARecopyGivesRoomForHolesThatNoSampleFinds(t *testing.T) {
 }
 
 func TestH35ALostSourceIsNotNeededToEndTheFill(t *testing.T) {
-	onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
+	onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
 		firstHoles(s)
 		commitBooks(s, 4)
-		s.ComesTo(checkToNew, 1, "pay is still being filled")
+		s.ExpectEventually(checkToNew, 1, "pay is still being filled")
 		time.Sleep(2 * time.Second)
 		s.Lose("old")
-		s.Says("switch --to new --lost", 0, "Switched.*known to be missing: 6")
+		s.Expect("switch --to new --lost", 0, "Switched.*known to be missing: 6")
 		require.Zero(s, booksAt(s), "the group would skip the records to come")
 		payAt(s, s.Front("dc1"), "", "afterwards")
 		time.Sleep(time.Minute)
@@ -213,19 +213,19 @@ func TestH35ALostSourceIsNotNeededToEndTheFill(t *testing.T) {
 }
 
 func TestH35TheCopyOfALostSourceIsKept(t *testing.T) {
-	onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
+	onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
 		firstHoles(s)
 		time.Sleep(time.Second) // the next checkpoint finds the holes
 		s.Lose("old")
 		time.Sleep(time.Minute)
-		s.Says("switch --to new --lost", 0, "Switched")
+		s.Expect("switch --to new --lost", 0, "Switched")
 		require.Equal(s, []string{"0", "1", "2"}, paidAtBrokers(s))
 	}, "pay")
 }
 
 // The source's log start has moved, and no fetch has told the mirror yet.
 func TestH35ACopyWithRecordsThatTheSourceHasDeletedIsKept(t *testing.T) {
-	onTopics(t, world.TwoSites, slowFills, func(s *estate.Site) {
+	onTopics(t, world.TwoSites, slowFills, func(s *estate.Deployment) {
 		firstHoles(s)
 		s.Source.ControlKey(int16(kmsg.ListOffsets), func(q kmsg.Request) (kmsg.Response, error, bool) {
 			s.Source.KeepControl()
@@ -236,7 +236,7 @@ func TestH35ACopyWithRecordsThatTheSourceHasDeletedIsKept(t *testing.T) {
 			}
 			return answer, nil, len(asked) == 1 && asked[0].Topic == "pay" && len(asked[0].Partitions) == 1 && asked[0].Partitions[0].Timestamp == earliest
 		})
-		s.ComesTo(checkToNew, 1, recopyAdvice+`(?s:.*)had\s+deleted`)
+		s.ExpectEventually(checkToNew, 1, recopyAdvice+`(?s:.*)had\s+deleted`)
 		require.NotContains(s, s.Logged(0), copiedAgain)
 		require.Equal(s, []string{"0", "1", "2"}, paidAtBrokers(s))
 	}, "pay")

@@ -22,7 +22,7 @@ import (
 )
 
 // onSiblings calls f with two mirrors of one source. Each has the topic of its name, and the applications whose ids begin so.
-func onSiblings(t *testing.T, shape world.Shape, f func(*estate.Site)) {
+func onSiblings(t *testing.T, shape world.Shape, f func(*estate.Deployment)) {
 	t.Parallel()
 	world.Run(t, world.Options{Main: cli.Execute}, func(w *world.World) {
 		f(estate.Start(w, estate.Options{Shape: shape, Topics: []string{"a", "b"}, Mirrors: []estate.Mirror{
@@ -37,7 +37,7 @@ func onSiblings(t *testing.T, shape world.Shape, f func(*estate.Site)) {
 func byInitial(id string) string { return id[:1] }
 
 // pollError returns the first error that a consumer gets within a few seconds.
-func pollError(s *estate.Site, cl *kgo.Client) error {
+func pollError(s *estate.Deployment, cl *kgo.Client) error {
 	ctx, cancel := context.WithTimeout(s.Context(), 10*time.Second)
 	defer cancel()
 	for {
@@ -48,7 +48,7 @@ func pollError(s *estate.Site, cl *kgo.Client) error {
 }
 
 func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
-	onSiblings(t, world.Alone, func(s *estate.Site) {
+	onSiblings(t, world.Alone, func(s *estate.Deployment) {
 		write := func(cl *kgo.Client, topic string) error {
 			return cl.ProduceSync(s.Context(), &kgo.Record{Topic: topic, Value: []byte("x")}).FirstErr()
 		}
@@ -57,9 +57,9 @@ func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
 		writer := s.Connect("writer", s.Front("b"))
 		require.NoError(s, errors.Join(write(writer, "a"), write(writer, "b"),
 			member.PollFetches(s.Context()).Err(), reader.PollFetches(s.Context()).Err()))
-		s.ComesTo("switch --mirror a --check", exitFailed,
+		s.ExpectEventually("switch --mirror a --check", exitFailed,
 			`because client "reader" at \S+ of mirror b reads topic a of mirror a; client "writer" at \S+ of mirror b writes to topic a`)
-		s.ComesTo("switch --mirror a --force", 0, "Switched")
+		s.ExpectEventually("switch --mirror a --force", 0, "Switched")
 
 		for range 10 {
 			require.ErrorIs(s, write(writer, "a"), kerr.PolicyViolation)
@@ -82,13 +82,13 @@ func TestW30AMovedTopicIsClosedOnTheSource(t *testing.T) {
 }
 
 func TestW30AForgottenShareConsumerHearsOfTheMove(t *testing.T) {
-	onSiblings(t, world.Alone, func(s *estate.Site) {
-		s.Crowd(byInitial, estate.App{ID: "a-producer", Writes: []string{"a"}})
+	onSiblings(t, world.Alone, func(s *estate.Deployment) {
+		s.StartWorkload(byInitial, estate.App{ID: "a-producer", Writes: []string{"a"}})
 		forgotten := s.Connect("forgotten", s.Front("b"), kgo.ShareGroup("stays"), kgo.ConsumeTopics("a"))
 		moves := s.Connect("a-member", s.Front("a"), kgo.ShareGroup("moves"), kgo.ConsumeTopics("a"))
 		require.NoError(s, errors.Join(forgotten.PollFetches(s.Context()).Err(), moves.PollFetches(s.Context()).Err()))
-		s.ComesTo("switch --mirror a --check", exitFailed, `client "forgotten" at \S+ of mirror b reads topic a of mirror a`)
-		s.ComesTo("switch --mirror a --force", 0, "Switched")
+		s.ExpectEventually("switch --mirror a --check", exitFailed, `client "forgotten" at \S+ of mirror b reads topic a of mirror a`)
+		s.ExpectEventually("switch --mirror a --force", 0, "Switched")
 		for range 3 {
 			require.ErrorIs(s, pollError(s, forgotten), kerr.TopicAuthorizationFailed)
 		}
@@ -98,20 +98,20 @@ func TestW30AForgottenShareConsumerHearsOfTheMove(t *testing.T) {
 }
 
 func TestW30AForgottenWriterThroughSwitches(t *testing.T) {
-	onSiblings(t, world.Alone, func(s *estate.Site) {
+	onSiblings(t, world.Alone, func(s *estate.Deployment) {
 		// The second instance is far from the source, so its fences meet writes that are on their way.
 		s.Net.SetLink("front-1", "old", simnet.Link{Delay: 150 * time.Millisecond})
-		c := s.Crowd(byInitial, estate.App{
-			ID:     "b-forgotten",
-			Writes: []string{"a"},
-			Stray:  true,
-		}, estate.App{ID: "b-other", Writes: []string{"a"}, Stray: true})
+		c := s.StartWorkload(byInitial, estate.App{
+			ID:           "b-forgotten",
+			Writes:       []string{"a"},
+			WrongCluster: true,
+		}, estate.App{ID: "b-other", Writes: []string{"a"}, WrongCluster: true})
 		for range 10 {
 			time.Sleep(3 * time.Second)
-			s.Says("switch --mirror a --force --max-pause 20s", 0, "Switched.*Nothing is missing")
+			s.Expect("switch --mirror a --force --max-pause 20s", 0, "Switched.*Nothing is missing")
 			time.Sleep(time.Second)
-			s.Says("late list --mirror a", 0, "no late records")
-			s.Says("switch --mirror a --force --back", 0, "Switched")
+			s.Expect("late list --mirror a", 0, "no late records")
+			s.Expect("switch --mirror a --force --back", 0, "Switched")
 		}
 		s.Audit(c)
 		require.Positive(s, c.Refused("b-forgotten"))
@@ -119,9 +119,9 @@ func TestW30AForgottenWriterThroughSwitches(t *testing.T) {
 }
 
 // aheadOfInput switches a mirror while the one with its input, which a producer keeps busy, is some seconds behind.
-func aheadOfInput(s *estate.Site, mirror, input string) {
-	s.ComesTo("switch --check --mirror "+mirror, 0, "Ready to switch: yes")
-	s.Says("set --max-bytes-per-second 20 --mirror "+input, 0, "")
+func aheadOfInput(s *estate.Deployment, mirror, input string) {
+	s.ExpectEventually("switch --check --mirror "+mirror, 0, "Ready to switch: yes")
+	s.Expect("set --max-bytes-per-second 20 --mirror "+input, 0, "")
 	time.Sleep(15 * time.Second)
 	var later sync.WaitGroup
 	defer later.Wait()
@@ -146,9 +146,9 @@ func chain() []estate.App {
 }
 
 func TestW31ReadersMoveAheadOfADelayedInput(t *testing.T) {
-	onSiblings(t, world.Alone, func(s *estate.Site) {
-		c := s.Crowd(byInitial, chain()...)
-		s.ComesTo("switch --mirror b --check",
+	onSiblings(t, world.Alone, func(s *estate.Deployment) {
+		c := s.StartWorkload(byInitial, chain()...)
+		s.ExpectEventually("switch --mirror b --check",
 			exitFailed, `because client "a-application" .* reads topic b of mirror b.*lockstep switch --mirror a`)
 		c.Waited("b-producer")
 		aheadOfInput(s, "a", "b")
@@ -162,14 +162,14 @@ func TestW31ReadersMoveAheadOfADelayedInput(t *testing.T) {
 }
 
 func TestW31ReadersGoBackAndForthThroughAPeer(t *testing.T) {
-	onSiblings(t, world.WithPeer, func(s *estate.Site) {
-		c := s.Crowd(byInitial, chain()...)
+	onSiblings(t, world.WithPeer, func(s *estate.Deployment) {
+		c := s.StartWorkload(byInitial, chain()...)
 		for _, step := range [][]string{{"a"}, {"a", "--back"}, {"a"}, {"b"}} {
 			time.Sleep(5 * time.Second)
 			s.Switch(step[0], step[1:]...)
 		}
 		time.Sleep(5 * time.Second)
-		s.ComesTo("switch --mirror a --back --check", exitFailed, `reads topic b of mirror b.*lockstep switch --mirror b --to source`)
+		s.ExpectEventually("switch --mirror a --back --check", exitFailed, `reads topic b of mirror b.*lockstep switch --mirror b --to source`)
 		for _, mirror := range []string{"b", "a"} {
 			s.Switch(mirror, "--back")
 			time.Sleep(5 * time.Second)
@@ -179,16 +179,16 @@ func TestW31ReadersGoBackAndForthThroughAPeer(t *testing.T) {
 }
 
 func TestASplitGroupIsRefused(t *testing.T) {
-	onSiblings(t, world.Alone, func(s *estate.Site) {
+	onSiblings(t, world.Alone, func(s *estate.Deployment) {
 		s.Connect("here", s.Front("a"), kgo.ConsumerGroup("both"), kgo.ConsumeTopics("b"))
 		s.Connect("there", s.Front("b"), kgo.ConsumerGroup("both"), kgo.ConsumeTopics("b"))
-		s.ComesTo("switch --mirror a --check",
+		s.ExpectEventually("switch --mirror a --check",
 			exitFailed, `group "both" would be split between client "there" at \S+ of mirror b and client "here"`)
 	})
 }
 
 func TestAMovedGroupOutlivesItsDeletionOnTheSource(t *testing.T) {
-	onSiblings(t, world.Alone, func(s *estate.Site) {
+	onSiblings(t, world.Alone, func(s *estate.Deployment) {
 		require.NoError(s, s.Connect("writer", s.Front("b")).ProduceSync(s.Context(), &kgo.Record{Topic: "b", Value: []byte("x")}).FirstErr())
 		groups := map[string]string{"moves": "a", "stays": "b"}
 		for group, mirror := range groups {

@@ -22,7 +22,7 @@ const (
 	crawlRate  = 12_000
 )
 
-type slowSite struct{ *estate.Site }
+type slowSite struct{ *estate.Deployment }
 
 func runSlow(t *testing.T, shape world.Shape, f func(slowSite)) {
 	t.Parallel()
@@ -34,7 +34,7 @@ func runSlow(t *testing.T, shape world.Shape, f func(slowSite)) {
 				Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
 			}),
 		}
-		s.ComesTo("status --check", 0, "")
+		s.ExpectEventually("status --check", 0, "")
 		f(s)
 	})
 }
@@ -74,7 +74,7 @@ func TestASlowLinkCopiesInBothDirections(t *testing.T) {
 		s.awaitStored(s.Destination, "far", 1)
 		s.Net.Mend()
 		s.Switch("dc1", "--to new")
-		s.ComesTo("switch --check --to old", 0, "yes")
+		s.ExpectEventually("switch --check --to old", 0, "yes")
 		cl := s.writer(s.Front("dc1"))
 		for broker := range 2 {
 			s.crawl(fmt.Sprint("new-broker-", broker), "old")
@@ -103,17 +103,17 @@ func TestVerbsOutlastASlowLink(t *testing.T) {
 		cl := s.writer(s.Source.Addr(0))
 		s.crawl("old", "new")
 		s.put(cl, 1, bulkyBytes/2)
-		s.Says("failover --topic far --timeout 5m", 0, "")
+		s.Expect("failover --topic far --timeout 5m", 0, "")
 		s.awaitStored(s.Destination, "far", 1)
 
 		s.crawl(simnet.Anywhere, "operator")
 		s.crawl("operator", simnet.Anywhere)
-		s.Says("verify", 0, "1 record")
+		s.Expect("verify", 0, "1 record")
 		s.put(cl, 20, 10_000)
-		s.Says("late append --all", 0, "20 ")
-		s.Says("failback --topic far --discard-local", 0, "")
-		s.Says("diverged export --all --output cut.jsonl", 0, "Exported 20 records")
+		s.Expect("late append --all", 0, "20 ")
+		s.Expect("failback --topic far --discard-local", 0, "")
+		s.Expect("diverged export --all --output cut.jsonl", 0, "Exported 20 records")
 		s.Switch("dc1")
-		s.Says("detach --topic far --rewrite --discard-hidden", 0, "(?i)detached")
+		s.Expect("detach --topic far --rewrite --discard-hidden", 0, "(?i)detached")
 	})
 }

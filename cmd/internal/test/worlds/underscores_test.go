@@ -22,7 +22,7 @@ func TestATopicWithTwoUnderscoresMoves(t *testing.T) {
 			Topics:  []string{"alpha", heartbeat, canary},
 			Mirrors: []estate.Mirror{{Name: "dc1", Keys: estate.WithWaves()}},
 		})
-		s.ComesTo("status --check", 0, "1 topic")
+		s.ExpectEventually("status --check", 0, "1 topic")
 		out, _ := s.Run("check")
 		advice := regexp.MustCompile(`(?s)debezium-heartbeat.*stay\s+behind.*?("__\(\S*")`).FindStringSubmatch(out)
 		require.NotNil(s, advice, out)
@@ -30,7 +30,7 @@ func TestATopicWithTwoUnderscoresMoves(t *testing.T) {
 
 		s.Mirrors[0].Keys = "topics: {include: ['.*'], exclude: [" + advice[1] + "]}"
 		s.Configure()
-		s.ComesTo("status --check", 0, "2 topics")
+		s.ExpectEventually("status --check", 0, "2 topics")
 		out, _ = s.Run("check")
 		require.NotRegexp(s, `stay\s+behind`, out)
 		cl := s.Connect("debezium", s.Front("dc1"), kgo.RecordPartitioner(kgo.ManualPartitioner()))

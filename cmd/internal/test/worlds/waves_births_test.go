@@ -22,7 +22,7 @@ import (
 )
 
 // nursery has clusters that create topics on demand, with two partitions.
-type nursery struct{ *estate.Site }
+type nursery struct{ *estate.Deployment }
 
 // inNursery calls f when some of the waves "middle" and "sinks" have moved.
 func inNursery(t *testing.T, shape world.Shape, moved []string, f func(nursery)) {
@@ -132,12 +132,12 @@ func TestAReaderGivesATopicNoHome(t *testing.T) {
 		n.reads(reader, "stays", "moved")
 
 		// The producer knows the source's id of the topic, and the reader the destination's.
-		n.ComesTo("status --check", 0, "^Ready to fail over")
+		n.ExpectEventually("status --check", 0, "^Ready to fail over")
 		n.Switch("dc1")
 		require.NoError(n, n.write(shop, "refunds", "later"))
 		require.NoError(n, n.write(shop, "unused", "at last"))
 		n.reads(reader, "later", "at last")
-		n.ComesTo("describe --topic unused", 0, "MIRRORING")
+		n.ExpectEventually("describe --topic unused", 0, "MIRRORING")
 	})
 }
 
@@ -148,7 +148,7 @@ func TestAReaderGivesATopicNoPartitions(t *testing.T) {
 		shop := n.client("shop", 1)
 		require.NoError(n, n.create(shop, "narrow", 1))
 		require.NoError(n, n.write(shop, "narrow", "x"))
-		n.ComesTo("describe --topic narrow", 0, "MIRRORING")
+		n.ExpectEventually("describe --topic narrow", 0, "MIRRORING")
 		n.reads(n.client("middle", 0, kgo.ConsumeTopics("narrow")), "x")
 	})
 }
@@ -174,7 +174,7 @@ func TestEveryKindOfFirstWriteGivesATopicItsHome(t *testing.T) {
 			topics = append(topics, topic)
 		}
 		for _, topic := range topics {
-			n.ComesTo("describe --topic "+topic, 0, "MIRRORING")
+			n.ExpectEventually("describe --topic "+topic, 0, "MIRRORING")
 		}
 	})
 }
@@ -205,7 +205,7 @@ func TestOnlyAMovedWaveMakesACreationNeedTheOtherCluster(t *testing.T) {
 				require.Equal(n, moved == nil, n.write(shop, "unasked", "x") == nil)
 				require.NoError(n, n.write(shop, "in", "x"))
 				if moved != nil {
-					n.Says("switch --to old --lost", 0, "")
+					n.Expect("switch --to old --lost", 0, "")
 					require.NoError(n, n.create(shop, "asked", 1))
 				}
 			})

@@ -42,7 +42,7 @@ func (c idleCost) allRequests() (n int) {
 }
 
 // toBrokers counts the instances' connections.
-func toBrokers(s *estate.Site) (n int) {
+func toBrokers(s *estate.Deployment) (n int) {
 	for _, node := range s.Nodes() {
 		for _, site := range s.Sites {
 			for id := range s.Brokers {
@@ -75,7 +75,7 @@ func costOfIdling(t *testing.T, shape world.Shape, waves int) idleCost {
 			require.NoError(s, kadm.NewClient(cl).CommitAllOffsets(s.Context(), "of-"+topic, read))
 		}
 		cl.Close()
-		s.ComesTo("status --check", 0, "^Ready to fail over")
+		s.ExpectEventually("status --check", 0, "^Ready to fail over")
 		for _, site := range s.Sites { // without this topic, which kfake lacks, every sync would poll all groups
 			require.NoError(s, site.Cluster.CreateTopic(grouprights.OffsetsTopic, 2, nil))
 		}

@@ -14,13 +14,13 @@ import (
 )
 
 func TestWavesAreProposed(t *testing.T) {
-	onPipeline(t, world.Alone, "", func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, world.Alone, "", func(s *estate.Deployment, c *estate.Workload) {
 		const odd = "it's\n\x1b[2J: #\u202e"
 		var asleep kadm.Offsets
 		asleep.AddOffset("out", 0, 0, -1)
 		require.NoError(s, s.Admin(s.Source).CommitAllOffsets(s.Context(), "nightly", asleep))
-		s.Says("waves", 0, "don't note what their clients do; `lockstep waves --watch")
-		s.Says("waves --watch", 0, "are watching")
+		s.Expect("waves", 0, "don't note what their clients do; `lockstep waves --watch")
+		s.Expect("waves --watch", 0, "are watching")
 		time.Sleep(time.Second)
 		s.Connect(odd, s.Front("dc1"), kgo.ConsumeTopics("out"))
 		time.Sleep(10 * time.Second)
@@ -29,7 +29,7 @@ func TestWavesAreProposed(t *testing.T) {
 		s.Kill(1)
 		time.Sleep(90 * time.Second)
 
-		out := s.Says("waves", 0,
+		out := s.Expect("waves", 0,
 			`^    # Mirror dc1 has 5 applications to move, in 5 waves. The fronts have watched for 1m\d+s.*No front has seen group "nightly"`)
 		require.NotRegexp(s, `[^ -~\n]`, out)
 		file, err := config.Parse([]byte("listeners: [{address: 127.0.0.1:1, broker_ports: 2-3}]\ndestination: {bootstrap: ['a:1']}\nmirrors:\n" +
@@ -48,9 +48,9 @@ func TestWavesAreProposed(t *testing.T) {
 			Groups:  []string{"middle"},
 		}, file.Mirrors[0].Waves[3])
 
-		s.Says("waves --watch=false", 0, "don't note")
+		s.Expect("waves --watch=false", 0, "don't note")
 		time.Sleep(10 * time.Second)
-		s.Says("waves --watch", 0, "are watching")
-		s.Says("waves", 0, "have watched for 0s")
+		s.Expect("waves --watch", 0, "are watching")
+		s.Expect("waves", 0, "have watched for 0s")
 	})
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // keepWriting writes a record every 200 ms, each in a transaction of its own if the client has an id for that.
-func keepWriting(s *estate.Site, cl *kgo.Client, topic string) (stop func()) {
+func keepWriting(s *estate.Deployment, cl *kgo.Client, topic string) (stop func()) {
 	ctx, cancel := context.WithCancel(s.Context())
 	transactional := cl.OptValues(kgo.TransactionalID)[1] == true
 	var writing sync.WaitGroup
@@ -42,7 +42,7 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 	const none = "writers: in .*, no topic has got more records than the front has passed on"
 	for _, shape := range []world.Shape{world.Alone, world.WithPeer, world.TwoSites} {
 		t.Run(fmt.Sprint(shape), func(t *testing.T) {
-			onTopics(t, shape, estate.WithWaves(), func(s *estate.Site) {
+			onTopics(t, shape, estate.WithWaves(), func(s *estate.Deployment) {
 				front := s.Front("dc1")
 				keepWriting(s, s.Connect("plain", front), "alpha")
 				withoutAcks := func() (stop func()) {
@@ -52,9 +52,9 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 				stopWithoutAcks := withoutAcks()
 				keepWriting(s, s.Connect("careful", front, kgo.TransactionalID("careful")), "beta")
 				staysClean := func(check string) {
-					s.ComesTo(check, 0, "every partition is MIRRORING")
+					s.ExpectEventually(check, 0, "every partition is MIRRORING")
 					for range 4 {
-						s.Says(check, 0, none)
+						s.Expect(check, 0, none)
 						time.Sleep(3 * time.Second)
 					}
 				}
@@ -66,11 +66,11 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 
 				stop := keepWriting(s, s.Connect("stray", s.Source.Addr(0)), "alpha")
 				time.Sleep(3 * time.Second)
-				s.Says(there, 1, "^Ready to switch: no, because somebody writes to topic alpha past the front")
-				s.Says("switch --mirror dc1", 1, "^Refused: somebody writes to topic alpha past the front")
+				s.Expect(there, 1, "^Ready to switch: no, because somebody writes to topic alpha past the front")
+				s.Expect("switch --mirror dc1", 1, "^Refused: somebody writes to topic alpha past the front")
 				stop()
-				s.Says(there, 0, "somebody has written to topic alpha past the front")
-				s.Says("switch --mirror dc1 --json", 0, assured)
+				s.Expect(there, 0, "somebody has written to topic alpha past the front")
+				s.Expect("switch --mirror dc1 --json", 0, assured)
 				if shape == world.Alone {
 					return
 				}
@@ -85,14 +85,14 @@ func TestTheCheckFindsAWriterPastTheFront(t *testing.T) {
 				stop()
 				keepWriting(s, s.Connect("stray", s.Destination.Addr(0)), "alpha")
 				time.Sleep(3 * time.Second)
-				s.Says(back, 1, "somebody writes to topic alpha past the front")
+				s.Expect(back, 1, "somebody writes to topic alpha past the front")
 			}, "alpha", "beta")
 		})
 	}
 }
 
 func TestJustAfterASwitchTheLagCountsNoRecordThatBothClustersHave(t *testing.T) {
-	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Site) {
+	onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Deployment) {
 		writer := s.Connect("writer", s.Front("dc1"))
 		old := make([]*kgo.Record, 8000)
 		for i := range old {

@@ -48,7 +48,7 @@ func TestATopicThatWasCreatedAgainIsNotProtected(t *testing.T) {
 }
 
 // keepTwoInSync gives the brokers of both clusters the default that status asks for.
-func keepTwoInSync(s *estate.Site) {
+func keepTwoInSync(s *estate.Deployment) {
 	for _, adm := range []*kadm.Client{s.Admin(s.Source), s.Admin(s.Destination)} {
 		_, err := adm.AlterBrokerConfigs(s.Context(), []kadm.AlterConfig{{Name: replication.MinInSyncKey, Value: new("2")}})
 		require.NoError(s, err)
@@ -56,22 +56,22 @@ func keepTwoInSync(s *estate.Site) {
 }
 
 func TestStatusWatchesWhetherTheStandbyKeepsItsRecords(t *testing.T) {
-	onPipeline(t, world.TwoSites, estate.Protected, func(s *estate.Site, c *estate.Crowd) {
+	onPipeline(t, world.TwoSites, estate.Protected, func(s *estate.Deployment, c *estate.Workload) {
 		const all = `2 topics protected now \(in, out\). Transactions are protected`
-		c.Resting.Store(true)
-		s.ComesTo("status", 0, "! 2 topics with min.insync.replicas=1 on new.*"+all)
+		c.Paused.Store(true)
+		s.ExpectEventually("status", 0, "! 2 topics with min.insync.replicas=1 on new.*"+all)
 		keepTwoInSync(s)
-		s.ComesTo("status", 0, "^[^!✗]*"+all)
+		s.ExpectEventually("status", 0, "^[^!✗]*"+all)
 
 		unclean := func(adm *kadm.Client, value string) {
 			_, err := adm.AlterTopicConfigs(s.Context(), []kadm.AlterConfig{{Name: replication.UncleanKey, Value: &value}}, "in")
 			require.NoError(s, err)
 		}
 		unclean(s.Admin(s.Destination), "true")
-		s.ComesTo("status --wide", 0,
+		s.ExpectEventually("status --wide", 0,
 			`1 topic not protected \(in\).*cluster new allows unclean leader elections.*only 1 of 2 topics.*Transactions are not protected`)
 		unclean(s.Admin(s.Destination), "false")
 		unclean(s.Admin(s.Source), "true")
-		s.ComesTo("status", 0, "! 1 topic with unclean leader elections on old.*"+all)
+		s.ExpectEventually("status", 0, "! 1 topic with unclean leader elections on old.*"+all)
 	})
 }
