@@ -165,7 +165,7 @@ func TestMaxAgeSpreadsClients(t *testing.T) {
 	}
 	eventually(t, "all are at the first", func() bool { return first.open.Load() == clients })
 	second := start()
-	balancer.Move(first.Addr().String(), second.Addr().String())
+	balancer.SetServers(first.Addr().String(), second.Addr().String())
 	eventually(t, "the second has its part", func() bool {
 		return second.open.Load() >= clients/4 && first.open.Load() >= clients/4
 	})

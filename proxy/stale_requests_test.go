@@ -131,11 +131,11 @@ func TestW21ATransactionalRequestBehindACutLink(t *testing.T) {
 		lasts   time.Duration
 		arrives bool
 	}{
-		{"EndTxn", protocol.KeyEndTxn, simnet.Link{Cut: true}, 2 * linkTimeout, false},
-		{"InitProducerId", protocol.KeyInitProducerID, simnet.Link{Cut: true}, 2 * linkTimeout, false},
-		{"a short cut", protocol.KeyEndTxn, simnet.Link{Cut: true}, linkTimeout / 2, true},
+		{"EndTxn", protocol.KeyEndTxn, simnet.Link{Down: true}, 2 * linkTimeout, false},
+		{"InitProducerId", protocol.KeyInitProducerID, simnet.Link{Down: true}, 2 * linkTimeout, false},
+		{"a short cut", protocol.KeyEndTxn, simnet.Link{Down: true}, linkTimeout / 2, true},
 		{"a slow link", protocol.KeyEndTxn, simnet.Link{Delay: 2 * linkTimeout}, 2 * linkTimeout, true},
-		{"another request", keyHeartbeat, simnet.Link{Cut: true}, 2 * linkTimeout, true},
+		{"another request", keyHeartbeat, simnet.Link{Down: true}, 2 * linkTimeout, true},
 	} {
 		bubble.Sub(t, c.name, func(t *bubble.T) {
 			broker := scriptedBroker(t, func(conn net.Conn) {
@@ -158,7 +158,7 @@ func TestW21ATransactionalRequestBehindACutLink(t *testing.T) {
 			t.Net.SetLink("far", "test", c.link)
 			client.send(request(c.key, 0, 1, nil, nil))
 			time.Sleep(c.lasts)
-			t.Net.Mend()
+			t.Net.ResetLinks()
 			time.Sleep(time.Second)
 			_, err := readFrame(client.r)
 			require.Equal(t, c.arrives, err == nil, "%v", err)

@@ -128,7 +128,7 @@ func (m *moving) run(ctx context.Context, move func(*moving, context.Context) ([
 	}
 	m.crowd, err = crowd.New(ctx, crowd.Options{
 		Clients: crowd.Twenty(), Dir: dir, Prefix: fmt.Sprintf("crowd%d", m.turn), Partitions: m.partitions / crowdTopics,
-		Tick: 200 * time.Millisecond, Burst: 20, Patience: switchPatience,
+		Tick: 200 * time.Millisecond, Burst: 20, WaitLimit: switchPatience,
 	})
 	if err != nil {
 		return nil, err
@@ -150,11 +150,11 @@ func (m *moving) warm(ctx context.Context, at string) error {
 	if err := m.crowd.Start(at); err != nil {
 		return err
 	}
-	if err := m.crowd.Progress(ctx); err != nil {
+	if err := m.crowd.AwaitProgress(ctx); err != nil {
 		return err
 	}
 	m.start = time.Since(began)
-	if err := m.crowd.Committed(ctx, at); err != nil {
+	if err := m.crowd.AwaitCommits(ctx, at); err != nil {
 		return err
 	}
 	m.l.Logf("all clients work")
@@ -189,9 +189,9 @@ func (m *moving) byLockstep(ctx context.Context) ([]report.Sample, error) {
 		steps.add(r)
 		shut = append(shut, float64(r.PauseMillis)/1000)
 		m.l.Logf("%3.0f s: switch %d of %d: shut for %.2f s, steps in ms %v; %v",
-			time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.Latest())
+			time.Since(m.began).Seconds(), i+1, m.times, shut[i], r.Steps, m.crowd.LatestMove())
 		if (i+1)%settleEvery == 0 {
-			if err := m.crowd.Committed(ctx, s.Far.Addr); err != nil {
+			if err := m.crowd.AwaitCommits(ctx, s.Far.Addr); err != nil {
 				return nil, fmt.Errorf("after switch %d: %w\n%s", i+1, err, s.Tail())
 			}
 		}
@@ -238,14 +238,14 @@ func (m *moving) switchOnce(ctx context.Context, s *peer.Sites, to string) (r pe
 			return r, err
 		}
 		if attempt == 0 {
-			m.crowd.Mark()
+			m.crowd.BeginMove()
 		}
 		r, err = s.Switch(ctx, to)
 		if err != nil {
 			return r, err
 		}
 		if r.Outcome == "switched" {
-			return r, m.crowd.Progress(ctx)
+			return r, m.crowd.AwaitProgress(ctx)
 		}
 		if r.Outcome == "given_up" {
 			m.givenUp++
@@ -255,9 +255,9 @@ func (m *moving) switchOnce(ctx context.Context, s *peer.Sites, to string) (r pe
 	return r, fmt.Errorf("%d attempts in a row failed", switchAttempts)
 }
 
-func (m *moving) judge(ctx context.Context, at string) ([]report.Sample, crowd.Verdict, error) {
+func (m *moving) judge(ctx context.Context, at string) ([]report.Sample, crowd.Result, error) {
 	rate := float64(m.crowd.Acknowledged()-m.before) / time.Since(m.began).Seconds()
-	v, err := m.crowd.Judge(ctx, at)
+	v, err := m.crowd.Verify(ctx, at)
 	if err != nil {
 		return nil, v, err
 	}
@@ -282,7 +282,7 @@ func (m *moving) judge(ctx context.Context, at string) ([]report.Sample, crowd.V
 	return []report.Sample{{X: float64(len(v.Moves)), Values: values}}, v, nil
 }
 
-func switchFigures(v crowd.Verdict) map[string]float64 {
+func switchFigures(v crowd.Result) map[string]float64 {
 	var producers, consumers []float64
 	var aborts, rejoins, again int
 	for _, move := range v.Moves {

@@ -58,14 +58,14 @@ func (m *moving) byHand(ctx context.Context) ([]report.Sample, error) {
 		do   func(context.Context) error
 	}{
 		{"MirrorMaker 2 translates every group", c.awaitGroups},
-		{"all clients still work", m.crowd.Progress},
+		{"all clients still work", m.crowd.AwaitProgress},
 		{"MirrorMaker 2 is in step", c.awaitRecords},
-		{"the clients have ended", func(ctx context.Context) error { m.crowd.Mark(); return m.crowd.Stop(ctx) }},
+		{"the clients have ended", func(ctx context.Context) error { m.crowd.BeginMove(); return m.crowd.Stop(ctx) }},
 		{"all records are copied", c.awaitRecords},
 		{"the last offsets are translated", c.awaitLastOffsets},
 		{"MirrorMaker 2 has ended", func(context.Context) error { return mm2.Kill() }},
 		{"the clients start", func(context.Context) error { return m.crowd.Start(m.l.Dest.Bootstrap()) }},
-		{"all clients work on the new cluster", m.crowd.Progress},
+		{"all clients work on the new cluster", m.crowd.AwaitProgress},
 	} {
 		if err := step.do(ctx); err != nil {
 			return nil, err

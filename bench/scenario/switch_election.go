@@ -35,7 +35,7 @@ func (m *moving) byRebalance(ctx context.Context) ([]report.Sample, error) {
 		return nil, err
 	}
 	for i := range m.times {
-		m.crowd.Mark()
+		m.crowd.BeginMove()
 		members, err := groupmove.RemoveReaders(ctx, cl, func(group string) bool {
 			return slices.Contains(groups, group)
 		}, func(string) bool { return true })
@@ -44,15 +44,15 @@ func (m *moving) byRebalance(ctx context.Context) ([]report.Sample, error) {
 		}
 		// A consumer reads on until its next heartbeat. Only a new commit shows that it has joined again.
 		if err == nil {
-			err = m.crowd.Progress(ctx)
+			err = m.crowd.AwaitProgress(ctx)
 		}
 		if err == nil {
-			err = m.crowd.Committed(ctx, at)
+			err = m.crowd.AwaitCommits(ctx, at)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("rebalance %d: %w", i+1, err)
 		}
-		m.l.Logf("rebalance %d of %d: %v", i+1, m.times, m.crowd.Latest())
+		m.l.Logf("rebalance %d of %d: %v", i+1, m.times, m.crowd.LatestMove())
 	}
 	samples, _, err := m.judge(ctx, at)
 	return samples, err
@@ -78,15 +78,15 @@ func (m *moving) byElection(ctx context.Context) ([]report.Sample, error) {
 		if err != nil {
 			return nil, err
 		}
-		m.crowd.Mark()
+		m.crowd.BeginMove()
 		err = elect(ctx, adm, all)
 		if err == nil {
-			err = m.crowd.Progress(ctx)
+			err = m.crowd.AwaitProgress(ctx)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("election %d: %w", i+1, err)
 		}
-		m.l.Logf("election %d of %d: %v", i+1, m.times, m.crowd.Latest())
+		m.l.Logf("election %d of %d: %v", i+1, m.times, m.crowd.LatestMove())
 	}
 	samples, _, err := m.judge(ctx, at)
 	return samples, err

@@ -79,7 +79,7 @@ func TestSilenceIsNoticedWithinTheTimeout(t *testing.T) {
 			child, cancel := context.WithCancel(ctx)
 			defer cancel()
 			silent := time.Now().Add(cut)
-			time.AfterFunc(cut, func() { n.SetLink(simnet.Anywhere, simnet.Anywhere, simnet.Link{Cut: true}) })
+			time.AfterFunc(cut, func() { n.SetLink(simnet.Anywhere, simnet.Anywhere, simnet.Link{Down: true}) })
 			require.ErrorIs(t, exchange(c), os.ErrDeadlineExceeded)
 			require.Positive(t, time.Since(silent))
 			<-child.Done()

@@ -14,28 +14,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// Poll says how to wait. The condition runs on the caller's goroutine, so it may fail the test.
+// Poll holds the interval and the time limit with which a test checks a condition until the condition is true. The condition runs on the
+// caller's goroutine, so it may fail the test.
 type Poll struct {
-	Every time.Duration // the pause between two looks
-	Limit time.Duration // 0: only the context ends the wait
+	Every time.Duration // the pause between two checks
+	Limit time.Duration // Limit is the longest time to wait. If Limit is 0, only the context ends the wait.
 }
 
-// Overlap is for the TestMain of tests that mostly wait for leases and timers. More of those that call t.Parallel then
-// run at a time than the machine may have cores, unless -parallel says otherwise.
+// Overlap lets at least ten parallel tests run at a time, even if the machine has fewer cores. The flag -parallel overrides this number.
+// Call Overlap in the TestMain of a package whose tests mostly wait for leases and timers.
 func Overlap() {
 	if err := flag.Set("test.parallel", strconv.Itoa(max(10, runtime.GOMAXPROCS(0)))); err != nil {
 		panic(err)
 	}
 }
 
-type hopelessError struct{ error }
+// permanentError wraps an error of a polled check, and tells [Poll.For] not to run the check again.
+type permanentError struct{ error }
 
-func (e hopelessError) Unwrap() error { return e.error }
+func (e permanentError) Unwrap() error { return e.error }
 
-// Hopeless marks an error of a check after which For doesn't look again.
-func Hopeless(err error) error { return hopelessError{err} }
+// Permanent wraps an error of a check, so that [Poll.For] returns the error at once instead of running the check again.
+func Permanent(err error) error { return permanentError{err} }
 
-// Unless returns nil if ok, and else an error that tells what a check has found.
+// Unless returns nil if ok is true. Otherwise it returns an error with the formatted message.
 func Unless(ok bool, format string, args ...any) error {
 	if ok {
 		return nil
@@ -43,8 +45,8 @@ func Unless(ok bool, format string, args ...any) error {
 	return fmt.Errorf(format, args...)
 }
 
-// For calls check until it returns nil. When the time is over, the error tells what check found last. check's context
-// ends with the wait.
+// For calls check until check returns nil or a [Permanent] error. If the time runs out, the returned error includes the last error of
+// check. The context that check gets is cancelled when the wait ends.
 func (p Poll) For(ctx context.Context, check func(context.Context) error) error {
 	if p.Limit > 0 {
 		var cancel context.CancelFunc
@@ -53,7 +55,7 @@ func (p Poll) For(ctx context.Context, check func(context.Context) error) error 
 	}
 	for {
 		err := check(ctx)
-		if err == nil || errors.As(err, &hopelessError{}) {
+		if err == nil || errors.As(err, &permanentError{}) {
 			return err
 		}
 		if !backoff.Sleep(ctx, p.Every) {
@@ -62,7 +64,7 @@ func (p Poll) For(ctx context.Context, check func(context.Context) error) error 
 	}
 }
 
-// Until waits for ok, and fails the test when the time is over.
+// Until waits until ok returns true, and fails the test if the time runs out first.
 func (p Poll) Until(ctx context.Context, t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	err := p.For(ctx, func(context.Context) error { return Unless(ok(), "%s", what) })
@@ -71,7 +73,8 @@ func (p Poll) Until(ctx context.Context, t testing.TB, what string, ok func() bo
 	}
 }
 
-// Eventually is Until for a Poll with a limit. It also works in a cleanup, when the test's context has ended.
+// Eventually is like Until, but only the Poll's Limit ends the wait. So Eventually also works in a cleanup function, when the test's
+// context is already cancelled.
 func (p Poll) Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	p.Until(context.WithoutCancel(t.Context()), t, what, ok)

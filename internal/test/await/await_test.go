@@ -27,7 +27,7 @@ func TestForEndsWithSuccessTheLimitOrAHopelessError(t *testing.T) {
 			}
 		}
 		require.NoError(t, p.For(t.Context(), third(nil)))
-		require.ErrorIs(t, p.For(t.Context(), third(Hopeless(gone))), gone)
+		require.ErrorIs(t, p.For(t.Context(), third(Permanent(gone))), gone)
 		err := p.For(t.Context(), third(gone))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorContains(t, err, "look 5")

@@ -1,6 +1,6 @@
-// Package awstest keeps tests away from AWS and from the credentials of the machine on which they run. The SDK's chain
-// of credentials ends at a metadata address, so a package whose tests can load a configuration, or start Lockstep,
-// calls Isolate in its TestMain.
+// Package awstest keeps tests away from AWS and from the credentials of the machine on which they run. When the AWS SDK finds no other
+// credentials, it contacts a metadata address. So if a package's tests can load a configuration or start Lockstep, the package calls
+// Isolate in its TestMain.
 package awstest
 
 import (
@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// Environment returns settings with which the SDK reads none of the user's files, never asks the instance metadata
-// service, and finds every endpoint at url.
+// Environment returns environment variables that isolate the AWS SDK. With these variables, the SDK reads none of the user's files, never
+// contacts the instance metadata service, and uses url for every endpoint.
 func Environment(url string) map[string]string {
 	return map[string]string{
 		"AWS_EC2_METADATA_DISABLED":          "true",
@@ -20,7 +20,7 @@ func Environment(url string) map[string]string {
 		"AWS_ENDPOINT_URL":                   url,
 		"AWS_CONFIG_FILE":                    os.DevNull,
 		"AWS_SHARED_CREDENTIALS_FILE":        os.DevNull,
-		// The SDK builds the chain's clients before it reads AWS_ENDPOINT_URL, so they obey only their own variables.
+		// The SDK builds its clients for credentials before it reads AWS_ENDPOINT_URL, so each of these clients needs its own variable.
 		"AWS_ENDPOINT_URL_STS":      url,
 		"AWS_ENDPOINT_URL_SSO":      url,
 		"AWS_ENDPOINT_URL_SSO_OIDC": url,
@@ -28,10 +28,11 @@ func Environment(url string) map[string]string {
 	}
 }
 
-// Isolate replaces the AWS settings of this process, which its children inherit. Every endpoint is then a loopback port
-// of this process that refuses connections. It panics if it can't, because the tests must not run then.
+// Isolate replaces the AWS environment variables of this process, and so of its child processes. Every AWS endpoint is then a loopback port
+// that this process has reserved and that refuses connections. Isolate panics on an error, because the tests must not run without this
+// protection.
 func Isolate() {
-	port, err := holdPort()
+	port, err := reservePort()
 	must(err)
 	for _, setting := range os.Environ() {
 		if name, _, _ := strings.Cut(setting, "="); strings.HasPrefix(name, "AWS_") {
@@ -43,8 +44,9 @@ func Isolate() {
 	}
 }
 
-// holdPort binds a port until the process ends. It doesn't listen, so it needs no goroutine that would count as a leak.
-func holdPort() (int, error) {
+// reservePort binds a port until the process ends. It doesn't listen on the port, so it needs no goroutine, which a leak check would
+// report.
+func reservePort() (int, error) {
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err != nil {
 		return 0, err

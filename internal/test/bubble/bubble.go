@@ -1,8 +1,8 @@
-// Package bubble runs a test in virtual time, on a network in memory. Only waits and round trips take time there, so the
-// outcome doesn't depend on how busy the machine is. It imports nothing of the product but the network's seam, so each
-// package's own tests can use it. Package world adds whole instances.
+// Package bubble runs a test in a bubble of testing/synctest, with a fake clock and an in-memory network. The clock advances only during
+// waits and round trips, so the outcome doesn't depend on how busy the machine is. Of Lockstep's own code, the package imports only the
+// abstraction of the network, so every package's tests can use it. Package world builds on it to run whole instances.
 //
-// Its tests need the build tag synctests, with which kgo's locks let the clock go on.
+// Tests that use this package need the build tag synctests. With that tag, kgo uses locks that don't halt the fake clock.
 package bubble
 
 import (
@@ -20,37 +20,39 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Options describe a bubble.
+// Options are the settings for running a test with a fake clock and a simulated network.
 type Options struct {
-	// Net has a latency of 250 µs unless it says otherwise.
+	// Net configures the simulated network. The default latency is 250 µs.
 	Net simnet.Options
-	// Label goes on the bubble's goroutines, so that the trace of a panic says what was played.
+	// Label is attached to the test's goroutines, so that the stack trace of a panic shows which scenario was running.
 	Label string
 }
 
-// T is a test inside a bubble of testing/synctest. It can't have subtests, so those go around the bubble.
+// T is a testing.T for a test that runs with the fake clock of testing/synctest and with a simulated network. Such a test can't have
+// subtests, so each subtest must start a synctest bubble of its own.
 type T struct {
 	*testing.T
 	Net *simnet.Network
-	// Host is where the test itself dials and listens.
+	// Host is the simulated host from which the test itself dials and listens.
 	Host *simnet.Host
 }
 
-// Context carries the test's host, so whatever takes its network from the context stays inside the bubble.
+// Context returns the test's context with the test's host attached. Code that takes its network from the context then uses the simulated
+// network.
 func (t *T) Context() context.Context { return network.With(t.T.Context(), t.Host) }
 
 const (
-	// afterlife is how long the goroutines of killed processes get to run into their timeouts.
-	afterlife = 5 * time.Minute
-	// stuck is the real time after which a clock that stands still is taken for a fault.
-	stuck = 3 * time.Minute
+	// drainTime is how long the fake clock runs on after a test, so that the goroutines of killed processes reach their timeouts and end.
+	drainTime = 5 * time.Minute
+	// stallTimeout is how long, in real time, the fake clock may stand still before the test counts as stuck.
+	stallTimeout = 3 * time.Minute
 )
 
-// Require leaves a test out if it was built without the tag synctests.
+// Require skips the test if it was built without the tag synctests.
 func Require(t testing.TB) {
 	t.Helper()
 	if !tagged {
-		testkafka.LeaveOut(t, "virtual time: run it with `go test -tags synctests`, as `make test-unit` does")
+		testkafka.Skip(t, "virtual time: run it with `go test -tags synctests`, as `make test-unit` does")
 	}
 }
 
@@ -66,17 +68,18 @@ func Sub(t *testing.T, name string, f func(*T)) {
 	t.Run(name, func(t *testing.T) { Test(t, f) })
 }
 
-// TestUnless is Test for a test that can also be aimed at a real cluster. If it is, f runs in real time and outside a bubble.
-func TestUnless(t *testing.T, aimed bool, f func(testing.TB)) {
+// TestUnless is like Test, for a test that can also run against a real cluster. If realCluster is true, f runs in real time and outside a
+// bubble.
+func TestUnless(t *testing.T, realCluster bool, f func(testing.TB)) {
 	t.Helper()
-	if aimed {
+	if realCluster {
 		f(t)
 		return
 	}
 	Test(t, func(t *T) { f(t) })
 }
 
-// Run calls f in a new bubble. Any goroutine that is left after the cleanups is a fault.
+// Run calls f in a new bubble. The test fails if any goroutine is still running after the cleanup functions.
 func Run(t *testing.T, o Options, f func(*T)) {
 	t.Helper()
 	Require(t)
@@ -84,7 +87,7 @@ func Run(t *testing.T, o Options, f func(*T)) {
 		o.Net.Latency = 250 * time.Microsecond
 	}
 	var ticks atomic.Int64
-	defer watch(t.Name()+" "+o.Label, &ticks)()
+	defer startWatchdog(t.Name()+" "+o.Label, &ticks)()
 	pprof.Do(t.Context(), pprof.Labels("world", o.Label), func(context.Context) {
 		fakeclock.Test(t, func(t *testing.T) {
 			go func() {
@@ -92,22 +95,23 @@ func Run(t *testing.T, o Options, f func(*T)) {
 					time.Sleep(100 * time.Millisecond)
 				}
 			}()
-			t.Cleanup(func() { time.Sleep(afterlife) })
+			t.Cleanup(func() { time.Sleep(drainTime) })
 			n := simnet.New(o.Net)
 			f(&T{T: t, Net: n, Host: n.Host("test", "test")})
 		})
 	})
 }
 
-// watch ends the process if the bubble's clock stands still. A bubble can't be left, so nothing milder would work.
-func watch(name string, ticks *atomic.Int64) (stop func()) {
+// startWatchdog starts a goroutine that ends the process if the fake clock stands still. The whole process must end, because there is no
+// way to abort a synctest bubble.
+func startWatchdog(name string, ticks *atomic.Int64) (stop func()) {
 	over := make(chan struct{})
 	go func() {
 		for last := int64(-1); ; last = ticks.Load() {
 			select {
 			case <-over:
 				return
-			case <-time.After(stuck):
+			case <-time.After(stallTimeout):
 			}
 			if ticks.Load() == last {
 				fmt.Fprintf(os.Stderr,

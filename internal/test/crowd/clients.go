@@ -5,10 +5,10 @@ import (
 	"strconv"
 )
 
-// Library is a Kafka client library.
+// Library names the Kafka client library that one of a test's producers or consumers uses.
 type Library string
 
-// The libraries, in the versions that the packages clients and foreign pin.
+// These are the client libraries. The packages clients and foreign pin their versions.
 const (
 	Java        Library = "java"
 	Librdkafka  Library = "librdkafka"
@@ -17,10 +17,10 @@ const (
 	KafkaPython Library = "kafka-python"
 )
 
-// Role is what a client does.
+// Role is the kind of a test's Kafka client: a plain, idempotent or transactional producer, or a consumer with a certain group protocol.
 type Role string
 
-// The first three roles are those of producers. The others name a consumer's group protocol.
+// The first three roles are kinds of producers. The remaining roles are consumers, named after their group protocol.
 const (
 	Plain          Role = "plain"
 	Idempotent     Role = "idempotent"
@@ -31,11 +31,12 @@ const (
 	ConsumerStatic Role = "consumer-static"
 )
 
-// Client is one producer or consumer. No two of a crowd have the same library and role.
+// Client describes one Kafka producer or consumer that a test runs, by its library, its role and its topic. The clients of one test must
+// differ in library or role.
 type Client struct {
 	Library Library
 	Role    Role
-	// Topic numbers the topic. Its consumers are in one group if they have the same role.
+	// Topic is the number of the client's topic. Consumers with the same topic and the same role form one group.
 	Topic int
 }
 
@@ -58,7 +59,7 @@ func Twenty() []Client {
 	)
 }
 
-// Others returns combinations of library and role that Twenty lacks.
+// Others returns clients with the combinations of library and role that Twenty doesn't include.
 func Others() []Client {
 	return slices.Concat(
 		[]Client{{Sarama, Transactional, 0}, {Java, Plain, 0}, {Librdkafka, ClassicStatic, 0}, {Franz, Classic, 0}},

@@ -33,7 +33,7 @@ func (c *Crowd) Groups() (names []string) {
 	return names
 }
 
-// Acknowledged counts the records that were acknowledged until the last wait ended.
+// Acknowledged returns the number of acknowledged records, as of the last time that the Crowd waited for its clients.
 func (c *Crowd) Acknowledged() (n int) {
 	for _, p := range c.history.producers {
 		n += len(p.acks)
@@ -45,24 +45,25 @@ func admin(bootstrap string) (*kadm.Client, error) {
 	return kadm.NewOptClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(100*time.Millisecond))
 }
 
-// CreateTopics creates the topics with the cluster's default replication, and waits until every leader answers.
+// CreateTopics creates the topics with the cluster's default replication factor, and waits until every partition's leader responds.
 func (c *Crowd) CreateTopics(ctx context.Context, bootstrap string) error {
 	adm, err := admin(bootstrap)
 	if err != nil {
 		return err
 	}
 	defer adm.Close()
-	adm.SetTimeoutMillis(int32(c.o.Patience.Milliseconds()))
+	adm.SetTimeoutMillis(int32(c.o.WaitLimit.Milliseconds()))
 	made, err := adm.CreateTopics(ctx, int32(c.o.Partitions), -1, nil, c.Topics()...)
 	err = errors.Join(err, made.Error())
 	if err != nil {
 		return fmt.Errorf("create the crowd's topics: %w", err)
 	}
-	return c.settled(ctx, adm)
+	return c.awaitStable(ctx, adm)
 }
 
-// settled waits until every partition has a leader and no open transaction. A commit's markers follow its answer.
-func (c *Crowd) settled(ctx context.Context, adm *kadm.Client) error {
+// awaitStable waits until every partition has a leader and no open transaction. The wait is needed because Kafka writes a transaction's
+// markers after it has responded to the commit.
+func (c *Crowd) awaitStable(ctx context.Context, adm *kadm.Client) error {
 	return c.await(ctx, func() (open []string) {
 		ends, endsErr := adm.ListEndOffsets(ctx, c.Topics()...)
 		stable, stableErr := adm.ListCommittedOffsets(ctx, c.Topics()...)
@@ -80,9 +81,9 @@ func (c *Crowd) settled(ctx context.Context, adm *kadm.Client) error {
 	})
 }
 
-// Committed waits until every group has committed all that is acknowledged now, which only its members can do. From
-// then on it is a fault if a group gets one of these records again.
-func (c *Crowd) Committed(ctx context.Context, bootstrap string) error {
+// AwaitCommits waits until every group has committed offsets past all records that are acknowledged now. Only consumers that are members of
+// their groups can make these commits. From then on, it is a fault if a group gets one of these records again.
+func (c *Crowd) AwaitCommits(ctx context.Context, bootstrap string) error {
 	adm, err := admin(bootstrap)
 	if err != nil {
 		return err
@@ -117,21 +118,21 @@ func (c *Crowd) Committed(ctx context.Context, bootstrap string) error {
 	return nil
 }
 
-// Judge stops the producers, reads the topics at an address, gives the consumers time to read them too, and compares
-// the topics with all that the clients have said.
-func (c *Crowd) Judge(ctx context.Context, bootstrap string) (Verdict, error) {
-	if err := c.Rest(ctx); err != nil {
-		return Verdict{}, err
+// Verify pauses the producers, and reads the topics through bootstrap. It gives the consumers time to read the topics too. Then it compares
+// the topics' records with all events that the clients have reported.
+func (c *Crowd) Verify(ctx context.Context, bootstrap string) (Result, error) {
+	if err := c.Pause(ctx); err != nil {
+		return Result{}, err
 	}
 	log, err := c.read(ctx, bootstrap)
 	if err != nil {
-		return Verdict{}, err
+		return Result{}, err
 	}
 	err = c.await(ctx, func() []string { return c.history.skipped(log) })
-	if err != nil && !errors.Is(err, errStuck) { // the verdict names what was skipped
-		return Verdict{}, err
+	if err != nil && !errors.Is(err, errStuck) { // the result lists the records that a group skipped
+		return Result{}, err
 	}
-	return c.history.judge(log), nil
+	return c.history.verify(log), nil
 }
 
 func (c *Crowd) read(ctx context.Context, bootstrap string) (log []record, err error) {
@@ -140,7 +141,7 @@ func (c *Crowd) read(ctx context.Context, bootstrap string) (log []record, err e
 		return nil, err
 	}
 	defer adm.Close()
-	if err := c.settled(ctx, adm); err != nil {
+	if err := c.awaitStable(ctx, adm); err != nil {
 		return nil, err
 	}
 	for _, topic := range c.Topics() {

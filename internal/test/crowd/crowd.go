@@ -10,25 +10,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
-// Options describe a crowd.
+// Options describe the real Kafka producers and consumers that a test runs, their topics, and how fast the producers write.
 type Options struct {
 	Clients    []Client
-	Dir        string        // holds the drivers' files
-	Prefix     string        // begins the names of topics, groups and transactional ids
-	Partitions int           // of each topic
-	Tick       time.Duration // passes between two bursts of a producer
-	Burst      int           // is the number of records in a burst
-	Patience   time.Duration // bounds each wait for the clients
+	Dir        string        // the folder for the files of the clients' processes
+	Prefix     string        // the prefix of topics, groups and transactional ids
+	Partitions int           // the number of partitions of each topic
+	Tick       time.Duration // the time between two bursts of a producer
+	Burst      int           // the number of records in a burst
+	WaitLimit  time.Duration // the limit for each wait for the clients
 }
 
-// Crowd is a set of running clients and all that they have said. One goroutine may use it.
+// Crowd is a set of real Kafka producers and consumers that run during a test, together with the events that they have reported. The test
+// uses it to check that no record is lost or duplicated when the clients move between clusters. It is not safe for concurrent use.
 type Crowd struct {
 	o       Options
 	drivers *Drivers
 	history *history
 }
 
-// New builds the drivers and starts nothing.
+// New builds the programs in which the clients run, but doesn't start them.
 func New(ctx context.Context, o Options) (*Crowd, error) {
 	drivers, err := NewDrivers(ctx, o.Dir)
 	if err != nil {
@@ -37,7 +38,8 @@ func New(ctx context.Context, o Options) (*Crowd, error) {
 	return &Crowd{o: o, drivers: drivers, history: newHistory(o.Clients, o.Burst)}, nil
 }
 
-// Start starts all clients at an address. After Stop, the producers go on with their next numbers.
+// Start starts all clients with the given bootstrap address. If Start is called again after Stop, the producers continue with their next
+// record numbers.
 func (c *Crowd) Start(bootstrap string) error {
 	run := Run{Bootstrap: bootstrap, Partitions: c.o.Partitions, Tick: c.o.Tick, Burst: c.o.Burst}
 	for _, cl := range c.o.Clients {
@@ -55,25 +57,25 @@ func (c *Crowd) Start(bootstrap string) error {
 	return c.Write()
 }
 
-// Write lets the producers go on after Rest.
+// Write lets the producers write again after Pause.
 func (c *Crowd) Write() error {
 	for _, p := range c.history.producers {
 		p.idle = false
 	}
-	return c.drivers.Tell("write")
+	return c.drivers.Send("write")
 }
 
-// Rest stops the producers and waits until they have all their answers. They stay connected.
-func (c *Crowd) Rest(ctx context.Context) error {
-	if err := c.drivers.Tell("rest"); err != nil {
+// Pause stops the producers from sending, and waits until they have received all outstanding responses. The producers stay connected.
+func (c *Crowd) Pause(ctx context.Context) error {
+	if err := c.drivers.Send("rest"); err != nil {
 		return err
 	}
-	return c.await(ctx, c.history.busy)
+	return c.await(ctx, c.history.busyProducers)
 }
 
 // Stop ends the clients as a deployment would: producers flush, and consumers commit and leave.
 func (c *Crowd) Stop(ctx context.Context) error {
-	if err := c.Rest(ctx); err != nil {
+	if err := c.Pause(ctx); err != nil {
 		return err
 	}
 	for _, d := range c.drivers.all {
@@ -92,26 +94,29 @@ func (c *Crowd) Stop(ctx context.Context) error {
 // Close kills the clients.
 func (c *Crowd) Close() { c.drivers.Close() }
 
-// Mark notes that a move begins now. Waits and aborts count towards it until the next one begins.
-func (c *Crowd) Mark() { c.history.marks = append(c.history.marks, time.Now().UnixMilli()) }
-
-// Progress waits until the next three bursts of every producer are acknowledged, and every group has read them.
-func (c *Crowd) Progress(ctx context.Context) error {
-	now := time.Now().UnixMilli()
-	return c.await(ctx, func() []string { return c.history.behind(now, 3*c.o.Burst) })
+// BeginMove records that a move of the clients to another cluster begins now. The clients' waits and aborts count towards this move until
+// the next move begins.
+func (c *Crowd) BeginMove() {
+	c.history.moveStarts = append(c.history.moveStarts, time.Now().UnixMilli())
 }
 
-// Latest returns what the clients have seen of the newest move so far.
-func (c *Crowd) Latest() Move { return *c.history.move(time.Now().UnixMilli()) }
+// AwaitProgress waits until the next three bursts of every producer are acknowledged, and every group has read them.
+func (c *Crowd) AwaitProgress(ctx context.Context) error {
+	now := time.Now().UnixMilli()
+	return c.await(ctx, func() []string { return c.history.laggingClients(now, 3*c.o.Burst) })
+}
 
-// errStuck says that the clients did not get somewhere within Options.Patience.
+// LatestMove returns the clients' waits, aborts and rejoins so far in the most recent move.
+func (c *Crowd) LatestMove() Move { return *c.history.move(time.Now().UnixMilli()) }
+
+// errStuck means that the clients did not reach an expected state within Options.WaitLimit.
 var errStuck = errors.New("clients are stuck")
 
-// await reads the clients' events until nothing is missing.
+// await reads the clients' events until the function missing returns an empty list.
 func (c *Crowd) await(ctx context.Context, missing func() []string) error {
-	return await.Poll{Every: c.o.Tick / 2, Limit: c.o.Patience}.For(ctx, func(context.Context) error {
-		if err := c.drivers.Listen(c.history.hear); err != nil {
-			return await.Hopeless(err)
+	return await.Poll{Every: c.o.Tick / 2, Limit: c.o.WaitLimit}.For(ctx, func(context.Context) error {
+		if err := c.drivers.ReadEvents(c.history.handleEvent); err != nil {
+			return await.Permanent(err)
 		}
 		if open := missing(); len(open) > 0 {
 			return fmt.Errorf("%w: %s", errStuck, strings.Join(open, "; "))
@@ -120,7 +125,7 @@ func (c *Crowd) await(ctx context.Context, missing func() []string) error {
 	})
 }
 
-// Tail returns the last complaints of the clients and the ends of the libraries' own logs.
+// Tail returns the last errors that the clients reported, and the last lines of the libraries' own logs.
 func (c *Crowd) Tail() string {
-	return "--- what applications saw:\n" + last(c.history.complaints) + c.drivers.Tail()
+	return "--- what applications saw:\n" + last(c.history.errorEvents) + c.drivers.Tail()
 }

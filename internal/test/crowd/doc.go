@@ -1,29 +1,28 @@
-// Package crowd runs real producers and consumers of five libraries while their address moves between clusters, and
-// judges what they saw. It uses none of Lockstep's code.
+// Package crowd runs real producers and consumers of five client libraries while a test moves their bootstrap address between clusters. It
+// then checks what the clients wrote and read. It uses none of Lockstep's code.
 //
-// The clients have their libraries' default settings, except that consumers begin at the earliest offset and read only
-// what is committed, and that the pause before franz-go's classic members rejoin doesn't grow.
+// The clients have their libraries' default settings, with two exceptions. Consumers begin at the earliest offset, and read only committed
+// records. And franz-go's members of classic groups pause for a constant time before they rejoin, instead of a growing time.
 //
-// With CROWD_PATIENT=1 in their environment, the clients of Java, librdkafka and franz-go wait out an address that is
-// closed for minutes, their consumers commit twice a second, and each of Java's transactions commits an offset too.
+// CROWD_PATIENT=1 in the environment changes three settings of the clients of Java, librdkafka and franz-go. The clients keep retrying
+// while an address is closed for minutes, the consumers commit twice a second, and each of Java's transactions also commits an offset.
 //
-// They run in three processes: drivers/Crowd.java, drivers/crowd.py and ../foreign/golang/crowd.
-// Each driver has these arguments:
+// The clients run in three processes, called drivers: drivers/Crowd.java, drivers/crowd.py and ../foreign/golang/crowd. Each driver has
+// these arguments:
 //
 //	EVENTS BOOTSTRAP PARTITIONS TICK_MS BURST NAME,LIBRARY,ROLE,TOPIC,GROUP,FIRST...
 //
-// A producer numbers its records from FIRST. On each tick it sends BURST of them to the next partition, and a
-// transaction spans two ticks. An aborted transaction is sent again. A value is "NAME NUMBER TRY", where TRY counts the
-// producer's aborts.
+// A producer numbers its records from FIRST. On each tick it sends BURST records to the next partition. A transaction lasts two ticks, and
+// an aborted transaction is sent again. A record's value is "NAME NUMBER TRY", where TRY counts the producer's aborts.
 //
-// The lines "write" and "rest" on standard input start and stop the producers. At the end of the input all clients
-// close. Clients append lines to the file EVENTS, each of which begins with their name and the time in milliseconds:
+// The line "write" on standard input starts the producers, and the line "rest" pauses them. At the end of the input, all clients close.
+// Clients append lines to the file EVENTS. Each line begins with the client's name and the time in milliseconds, and goes on as follows:
 //
 //	ACK VALUE PARTITION OFFSET SENT_MS   a record is acknowledged, or its transaction is committed
 //	GOT VALUE PARTITION OFFSET           a record was consumed
-//	IDLE NUMBER                          the producer rests, has all its answers, and will go on with that number
-//	ABORT error                          the library asked for an abort
-//	REJOIN error                         franz-go told the application that it joins its group again
-//	ERR error                            the application saw any other error
-//	DEAD error                           the client can't go on
+//	IDLE NUMBER                          the producer has paused, has all its responses, and will resume with NUMBER
+//	ABORT error                          the library required an abort
+//	REJOIN error                         franz-go reported to the application that it rejoins its group
+//	ERR error                            the application got any other error
+//	DEAD error                           the client can't continue
 package crowd

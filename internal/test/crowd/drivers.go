@@ -26,15 +26,15 @@ var javaDriver []byte
 //go:embed drivers/crowd.py
 var pythonDriver string
 
-// Drivers are the processes in which clients run. A Crowd judges what they say, and a test with rules of its own
-// listens to them itself.
+// Drivers is the set of child processes, one for each programming language, in which a test's real Kafka clients run. Most tests use it
+// through a [Crowd], which checks the clients' events. A test with checks of its own reads the events directly.
 type Drivers struct {
 	all    []*driver
 	events *os.File
-	unread bytes.Buffer // holds the beginning of a line
+	unread bytes.Buffer // the beginning of a line that is not yet complete
 }
 
-// driver is the process of one language.
+// driver is a child process that runs a test's Kafka clients of one programming language.
 type driver struct {
 	libraries []Library
 	command   []string
@@ -43,7 +43,8 @@ type driver struct {
 	input     io.WriteCloser
 }
 
-// Run holds the drivers' arguments, which the package's comment explains.
+// Run holds the arguments with which the processes of a test's Kafka clients are started: the bootstrap address, the rate of writing and
+// the list of clients. The package's comment explains each argument.
 type Run struct {
 	Bootstrap         string
 	Partitions, Burst int
@@ -52,7 +53,7 @@ type Run struct {
 	Clients           []Spec
 }
 
-// Spec describes a client to its driver.
+// Spec describes one Kafka producer or consumer to the child process that runs it.
 type Spec struct {
 	Name    string
 	Library Library
@@ -62,7 +63,7 @@ type Spec struct {
 	First   int
 }
 
-// NewDrivers builds the drivers in dir and starts nothing.
+// NewDrivers builds the drivers' programs in dir, but doesn't start them.
 func NewDrivers(ctx context.Context, dir string) (*Drivers, error) {
 	java, javaErr := clients.JavaProgram(ctx, dir, "Crowd", javaDriver)
 	python, pythonErr := clients.PythonProgram(ctx, pythonDriver)
@@ -81,7 +82,7 @@ func NewDrivers(ctx context.Context, dir string) (*Drivers, error) {
 	}}, nil
 }
 
-// Start starts the clients. The producers write at once.
+// Start starts the clients. The producers begin to write at once.
 func (ds *Drivers) Start(r Run) (err error) {
 	for _, d := range ds.all {
 		args := slices.Concat(d.command, []string{
@@ -108,25 +109,25 @@ func (ds *Drivers) Start(r Run) (err error) {
 	return nil
 }
 
-// Tell says "write" or "rest" to the producers.
-func (ds *Drivers) Tell(word string) error {
+// Send sends the command "write" or "rest" to all producers.
+func (ds *Drivers) Send(command string) error {
 	for _, d := range ds.all {
-		if _, err := fmt.Fprintln(d.input, word); err != nil {
+		if _, err := fmt.Fprintln(d.input, command); err != nil {
 			return fmt.Errorf("the driver of %v has ended: %w", d.libraries, err)
 		}
 	}
 	return nil
 }
 
-// Listen passes each new event to hear. It returns the errors of hear, and those of drivers that have failed.
-func (ds *Drivers) Listen(hear func(line string) error) error {
+// ReadEvents passes each new event of the clients to handle. It returns the errors of handle, and an error for each driver that has failed.
+func (ds *Drivers) ReadEvents(handle func(line string) error) error {
 	if _, err := ds.unread.ReadFrom(ds.events); err != nil {
 		return err
 	}
 	whole := ds.unread.Next(bytes.LastIndexByte(ds.unread.Bytes(), '\n') + 1)
 	var errs []error
 	for line := range strings.Lines(string(whole)) {
-		errs = append(errs, hear(line))
+		errs = append(errs, handle(line))
 	}
 	for _, d := range ds.all {
 		if d.process != nil && d.process.Err() != nil {
@@ -146,10 +147,10 @@ func (ds *Drivers) Close() {
 	_ = ds.events.Close()
 }
 
-// Tail returns the ends of the libraries' own logs.
+// Tail returns the last lines of the libraries' own logs.
 func (ds *Drivers) Tail() (text string) {
 	for _, d := range ds.all {
-		log, _ := os.ReadFile(d.log) // a driver that never started has none
+		log, _ := os.ReadFile(d.log) // a driver that never started has no log
 		text += fmt.Sprintf("\n--- the log of %v:\n%s", d.libraries, last(strings.Split(string(log), "\n")))
 	}
 	return text

@@ -8,15 +8,16 @@ import (
 	"time"
 )
 
-// id names what an application wants to have written once.
-type id struct {
+// recordID identifies a record that a test's producer wants to write exactly once, by the producer and the record's number.
+type recordID struct {
 	producer *producer
 	number   int
 }
 
-// record is one copy of it, at a place in its producer's topic.
+// record is one copy of a numbered test record, at a partition and offset of its producer's topic. Retries can leave several copies with
+// the same number.
 type record struct {
-	id
+	recordID
 	try       int
 	partition int32
 	offset    int64
@@ -26,41 +27,46 @@ func (r record) String() string {
 	return fmt.Sprintf("record %d of %s (try %d, partition %d, offset %d)", r.number, r.producer.name(), r.try, r.partition, r.offset)
 }
 
+// ack is a record that a test's producer has reported as acknowledged, with the times of sending and of the acknowledgement.
 type ack struct {
 	record
 	sent, at int64
 }
 
+// producer holds what one of a test's Kafka producers has reported so far: its acknowledged records, and whether it is paused.
 type producer struct {
 	Client
-	acks   map[int]ack // by number
-	next   int         // is above every number that it has spoken of
-	rested int64       // is when it was stopped, or 0 if it has had an answer since
-	idle   bool
+	acks     map[int]ack // by record number
+	next     int         // higher than every record number that the producer has reported
+	pausedAt int64       // pausedAt is when the producer was paused, or 0 if a record has been acknowledged since.
+	idle     bool
 }
 
+// group holds what the members of one of a test's consumer groups have read and committed so far.
 type group struct {
-	name  string // joins the names of its members
-	topic int
-	read  map[id]bool
-	saw   map[record]bool
-	last  int64 // is the time of its last new record
-	// committed holds, by partition, an offset that the cluster had stored at the time confirmed.
+	name     string // the members' names, joined with "+"
+	topic    int
+	read     map[recordID]bool
+	received map[record]bool
+	last     int64 // when the group last got a new record
+	// committed holds, for each partition, an offset that the group is known to have committed. The field confirmed is the time at which
+	// the cluster reported these commits.
 	committed map[int32]int64
 	confirmed int64
 }
 
-// history is all that the clients have said. Its times are Unix milliseconds.
+// history collects the events that a test's producers and consumers have reported, so that they can be compared with the topics at the end.
+// Its times are Unix milliseconds.
 type history struct {
-	burst      int
-	producers  map[string]*producer
-	groups     map[string]*group // by Client.group
-	members    map[string]*group // by the consumer's name
-	marks      []int64
-	moves      []*Move // begins with the time before the first mark
-	errors     []string
-	rewound    []string
-	complaints []string
+	burst       int
+	producers   map[string]*producer
+	groups      map[string]*group // by Client.group
+	members     map[string]*group // by the consumer's name
+	moveStarts  []int64
+	moves       []*Move // the first entry covers the time before the first move
+	errors      []string
+	rewound     []string
+	errorEvents []string
 }
 
 func newHistory(clients []Client, burst int) *history {
@@ -73,19 +79,19 @@ func newHistory(clients []Client, burst int) *history {
 		if g := h.groups[c.group()]; g != nil {
 			g.name += "+" + c.name()
 		} else {
-			h.groups[c.group()] = &group{name: c.name(), topic: c.Topic, read: map[id]bool{}, saw: map[record]bool{}}
+			h.groups[c.group()] = &group{name: c.name(), topic: c.Topic, read: map[recordID]bool{}, received: map[record]bool{}}
 		}
 		h.members[c.name()] = h.groups[c.group()]
 	}
 	return h
 }
 
-// move returns the last move that began before a time.
+// move returns the statistics of the move that was in progress at the given time.
 func (h *history) move(at int64) *Move {
-	for len(h.moves) <= len(h.marks) {
+	for len(h.moves) <= len(h.moveStarts) {
 		h.moves = append(h.moves, &Move{Producers: Waits{}, Consumers: Waits{}, Aborts: map[string]int{}})
 	}
-	i, _ := slices.BinarySearch(h.marks, at+1)
+	i, _ := slices.BinarySearch(h.moveStarts, at+1)
 	return h.moves[i]
 }
 
@@ -102,11 +108,11 @@ func (h *history) parse(text string) (r record, sent int64, err error) {
 			return r, 0, fmt.Errorf("no producer has written %q: %w", text, err)
 		}
 	}
-	return record{id{h.producers[words[0]], int(n[0])}, int(n[1]), int32(n[2]), n[3]}, n[4], nil
+	return record{recordID{h.producers[words[0]], int(n[0])}, int(n[1]), int32(n[2]), n[3]}, n[4], nil
 }
 
-// hear takes one event. It returns an error if the run can't go on.
-func (h *history) hear(line string) error {
+// handleEvent adds one line of the clients' events to the history. It returns an error if the test can't continue.
+func (h *history) handleEvent(line string) error {
 	words := strings.SplitN(strings.TrimSuffix(line, "\n"), " ", 4)
 	if len(words) < 4 {
 		return fmt.Errorf("a driver said %q", line)
@@ -131,12 +137,12 @@ func (h *history) hear(line string) error {
 		}
 		return nil
 	case "IDLE":
-		h.producers[name].idle, h.producers[name].rested = true, at
+		h.producers[name].idle, h.producers[name].pausedAt = true, at
 		h.producers[name].next, err = strconv.Atoi(rest)
 		return err
 	}
 	text := fmt.Sprintf("%s at %s: %s %s", name, time.UnixMilli(at).Format("15:04:05.000"), what, rest)
-	h.complaints = append(h.complaints, text)
+	h.errorEvents = append(h.errorEvents, text)
 	switch what {
 	case "ABORT":
 		h.move(at).Aborts[name]++
@@ -152,27 +158,27 @@ func (h *history) hear(line string) error {
 
 func (h *history) acknowledged(a ack) {
 	p := a.producer
-	h.move(a.at).Producers.note(p.name(), a.at, a.sent, p.rested)
+	h.move(a.at).Producers.add(p.name(), a.at, a.sent, p.pausedAt)
 	p.acks[a.number] = a
 	p.next = max(p.next, a.number+1)
-	p.rested = 0
+	p.pausedAt = 0
 }
 
 func (h *history) consumed(g *group, r record, at int64) {
-	g.saw[r] = true
-	if g.read[r.id] {
+	g.received[r] = true
+	if g.read[r.recordID] {
 		h.move(at).ReadAgain++
 		if at > g.confirmed && r.offset < g.committed[r.partition] {
 			h.rewound = append(h.rewound, fmt.Sprintf("%s got %v", g.name, r))
 		}
 		return
 	}
-	h.move(at).Consumers.note(g.name, at, r.producer.acks[r.number].at, g.last)
-	g.read[r.id], g.last = true, at
+	h.move(at).Consumers.add(g.name, at, r.producer.acks[r.number].at, g.last)
+	g.read[r.recordID], g.last = true, at
 }
 
-// busy names the producers that don't rest.
-func (h *history) busy() (open []string) {
+// busyProducers returns a message for each producer that has not yet reported that it is idle.
+func (h *history) busyProducers() (open []string) {
 	for name, p := range h.producers {
 		if !p.idle {
 			open = append(open, name+" still waits for answers")
@@ -181,15 +187,17 @@ func (h *history) busy() (open []string) {
 	return open
 }
 
-// behind names the clients that have not dealt with so many records in a row of each producer, all sent after a time.
-func (h *history) behind(since int64, records int) (open []string) {
+// laggingClients returns a message for each client that has not made enough progress. Each producer must have the given number of
+// consecutive records acknowledged, all sent after the time since. Each group must have read that many such records of each producer of its
+// topic.
+func (h *history) laggingClients(since int64, records int) (open []string) {
 	for name, p := range h.producers {
-		if !p.run(since, records, func(id) bool { return true }) {
+		if !p.hasStreak(since, records, func(recordID) bool { return true }) {
 			open = append(open, name+" gets no answers")
 			continue
 		}
 		for _, g := range h.groups {
-			if g.topic == p.Topic && !p.run(since, records, func(i id) bool { return g.read[i] }) {
+			if g.topic == p.Topic && !p.hasStreak(since, records, func(i recordID) bool { return g.read[i] }) {
 				open = append(open, g.name+" doesn't get the records of "+name)
 			}
 		}
@@ -197,13 +205,14 @@ func (h *history) behind(since int64, records int) (open []string) {
 	return open
 }
 
-// run reports whether so many records in a row were sent after a time, are acknowledged and meet a condition.
-func (p *producer) run(since int64, records int, meets func(id) bool) bool {
+// hasStreak reports whether the producer has the given number of consecutive records that were sent after the time since, are acknowledged,
+// and satisfy meets.
+func (p *producer) hasStreak(since int64, records int, meets func(recordID) bool) bool {
 	for n, length := p.next-1, 0; n >= 0; n-- {
 		switch a, ok := p.acks[n]; {
 		case ok && a.sent < since:
 			return false
-		case !ok || !meets(a.id):
+		case !ok || !meets(a.recordID):
 			length = 0
 		case length+1 == records:
 			return true

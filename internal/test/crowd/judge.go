@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// Waits holds the longest time that each producer or group went without an answer.
+// Waits maps the name of each of a test's producers or consumer groups to the longest time for which it was stalled.
 //
-// For a producer that is the time from sending a record to its acknowledgement, over all tries of its transaction. The
-// time for which it was stopped counts too. For a group it is the time from a record's acknowledgement to its arrival,
-// or between two new records. So a single partition that stands still is seen.
+// For a producer, a wait lasts from sending a record to the record's acknowledgement, including all tries of its transaction. The time for
+// which the producer was paused counts too. For a group, a wait lasts from a record's acknowledgement until the group gets the record, or
+// from one new record to the next. So a stall shows even if it affects only one partition.
 type Waits map[string]time.Duration
 
-// note takes a wait that ended at a time. A beginning of 0 is unknown.
-func (w Waits) note(name string, ended int64, beginnings ...int64) {
+// add records a wait that ended at the given time, for each of its beginnings. A beginning of 0 means unknown, and is ignored.
+func (w Waits) add(name string, ended int64, beginnings ...int64) {
 	for _, began := range beginnings {
 		if began > 0 {
 			w[name] = max(w[name], time.Duration(ended-began)*time.Millisecond)
@@ -26,7 +26,7 @@ func (w Waits) note(name string, ended int64, beginnings ...int64) {
 	}
 }
 
-// Longest returns the longest wait and whose it was.
+// Longest returns the longest wait, and the name of the producer or group that had it.
 func (w Waits) Longest() (wait time.Duration, name string) {
 	for _, n := range slices.Sorted(maps.Keys(w)) {
 		if w[n] > wait {
@@ -36,12 +36,13 @@ func (w Waits) Longest() (wait time.Duration, name string) {
 	return wait, name
 }
 
-// Move is what clients saw between one Mark and the next.
+// Move holds the waits, aborts, rejoins and repeated reads that a test's clients had during one move to another cluster. A move lasts from
+// one call of [Crowd.BeginMove] to the next.
 type Move struct {
 	Producers, Consumers Waits
 	Aborts               map[string]int // by producer
-	Rejoins              int            // counts the rejoins of which franz-go told its application
-	ReadAgain            int            // counts the records that a group got once more
+	Rejoins              int            // the rejoins that franz-go reported to its application
+	ReadAgain            int            // the records that a group got more than once
 }
 
 // MostAborts returns the largest number of aborts that one producer had.
@@ -59,10 +60,10 @@ func (m Move) String() string {
 		p.Seconds(), producer, c.Seconds(), consumer, m.MostAborts(), m.ReadAgain)
 }
 
-// Fault is a kind of thing that must not happen.
+// Fault is a kind of failure that a test can find in what its clients wrote and read, such as a lost or duplicated record.
 type Fault string
 
-// The faults. Doubled and OutOfOrder apply only to producers with an id.
+// These are the kinds of faults. Doubled and OutOfOrder apply only to producers that have a producer id.
 const (
 	Lost       Fault = "acknowledged and lost"
 	Doubled    Fault = "doubled"
@@ -75,16 +76,18 @@ const (
 	Aborts     Fault = "more than one abort in a move"
 )
 
-// Verdict compares the topics with what the clients have said.
-type Verdict struct {
-	Records      int // counts what was acknowledged
-	PlainDoubled int // counts the doubles of producers without an id, which no broker can recognise
+// Result is the outcome of comparing a test's topics with what its producers and consumers have reported. It lists the faults that were
+// found, and the clients' waits in each move between clusters.
+type Result struct {
+	Records int // the number of acknowledged records
+	// PlainDoubled counts the duplicates that producers without a producer id wrote. No broker can detect such duplicates.
+	PlainDoubled int
 	Faults       map[Fault][]string
 	Moves        []Move
 }
 
-// Err names the first faults of each kind. It is nil if there are none.
-func (v Verdict) Err() error {
+// Err returns an error that lists the first faults of each kind, or nil if there are no faults.
+func (v Result) Err() error {
 	var errs []error
 	for _, kind := range slices.Sorted(maps.Keys(v.Faults)) {
 		if all := v.Faults[kind]; len(all) > 0 {
@@ -94,17 +97,17 @@ func (v Verdict) Err() error {
 	return errors.Join(errs...)
 }
 
-func (v Verdict) add(kind Fault, format string, args ...any) {
+func (v Result) add(kind Fault, format string, args ...any) {
 	v.Faults[kind] = append(v.Faults[kind], fmt.Sprintf(format, args...))
 }
 
-// judge takes the committed records of all partitions, each partition in its order.
-func (h *history) judge(log []record) Verdict {
-	v := Verdict{Faults: map[Fault][]string{Skipped: h.skipped(log), Rewound: slices.Clone(h.rewound), APIError: slices.Clone(h.errors)}}
-	v.PlainDoubled = judgeOrder(v, log)
-	h.judgeTransactions(v, log)
-	v.Records = h.judgePlaces(v, log)
-	h.move(math.MaxInt64 - 1) // a move of which no client has spoken is listed too
+// verify compares the history with log. log holds the committed records of all partitions, and each partition's records are in order.
+func (h *history) verify(log []record) Result {
+	v := Result{Faults: map[Fault][]string{Skipped: h.skipped(log), Rewound: slices.Clone(h.rewound), APIError: slices.Clone(h.errors)}}
+	v.PlainDoubled = verifyOrder(v, log)
+	h.verifyTransactions(v, log)
+	v.Records = h.verifyOffsets(v, log)
+	h.move(math.MaxInt64 - 1) // also list the moves in which no client has reported an event
 	for i, m := range h.moves[1:] {
 		v.Moves = append(v.Moves, *m)
 		if m.MostAborts() > 1 {
@@ -114,32 +117,32 @@ func (h *history) judge(log []record) Verdict {
 	return v
 }
 
-func judgeOrder(v Verdict, log []record) (plainDoubled int) {
+func verifyOrder(v Result, log []record) (plainDoubled int) {
 	type stream struct {
 		producer  *producer
 		partition int32
 	}
-	seen, highest := map[id]bool{}, map[stream]int{}
+	seen, highest := map[recordID]bool{}, map[stream]int{}
 	for _, r := range log {
 		s, plain := stream{r.producer, r.partition}, r.producer.Role == Plain
 		switch {
-		case seen[r.id] && plain:
+		case seen[r.recordID] && plain:
 			plainDoubled++
-		case seen[r.id]:
+		case seen[r.recordID]:
 			v.add(Doubled, "%v", r)
 		case r.number < highest[s] && !plain:
 			v.add(OutOfOrder, "%v follows record %d", r, highest[s])
 		}
-		seen[r.id], highest[s] = true, max(highest[s], r.number)
+		seen[r.recordID], highest[s] = true, max(highest[s], r.number)
 	}
 	return plainDoubled
 }
 
-func (h *history) judgeTransactions(v Verdict, log []record) {
-	size, visible := 2*h.burst, map[record]int{} // by the first record, without its place
+func (h *history) verifyTransactions(v Result, log []record) {
+	size, visible := 2*h.burst, map[record]int{} // visible is keyed by a transaction's first record, without partition and offset
 	for _, r := range log {
 		if r.producer.Role == Transactional {
-			visible[record{id: id{r.producer, r.number - r.number%size}, try: r.try}]++
+			visible[record{recordID: recordID{r.producer, r.number - r.number%size}, try: r.try}]++
 		}
 	}
 	for first, n := range visible {
@@ -151,23 +154,26 @@ func (h *history) judgeTransactions(v Verdict, log []record) {
 	}
 }
 
-func (h *history) judgePlaces(v Verdict, log []record) (acknowledged int) {
-	somewhere, there := map[id]bool{}, map[record]bool{}
+func (h *history) verifyOffsets(v Result, log []record) (acknowledged int) {
+	somewhere, there := map[recordID]bool{}, map[record]bool{}
 	for _, r := range log {
-		somewhere[r.id], there[r] = true, true
+		somewhere[r.recordID], there[r] = true, true
 	}
 	for _, p := range h.producers {
 		acknowledged += len(p.acks)
 		for _, a := range p.acks {
-			if !somewhere[a.id] {
+			if !somewhere[a.recordID] {
 				v.add(Lost, "%v", a.record)
-			} else if a.offset >= 0 && !there[a.record] { // the answer to a duplicate may have no offset
+			} else if a.offset >= 0 && !there[a.record] {
+				// the response to a duplicate may have no offset
+				// +judgeOrder/stream stream identifies the records that one producer has written to one partition, whose order Kafka must
+				// keep.
 				v.add(Misplaced, "%v was acknowledged", a.record)
 			}
 		}
 	}
 	for _, g := range h.groups {
-		for r := range g.saw {
+		for r := range g.received {
 			if !there[r] {
 				v.add(Misplaced, "%s got %v", g.name, r)
 			}
@@ -179,7 +185,7 @@ func (h *history) judgePlaces(v Verdict, log []record) (acknowledged int) {
 func (h *history) skipped(log []record) (all []string) {
 	for _, g := range h.groups {
 		for _, r := range log {
-			if r.producer.Topic == g.topic && !g.read[r.id] {
+			if r.producer.Topic == g.topic && !g.read[r.recordID] {
 				all = append(all, fmt.Sprintf("%s lacks %v", g.name, r))
 			}
 		}

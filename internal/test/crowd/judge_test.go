@@ -19,10 +19,10 @@ func spelled(text string) []string {
 func heard(t *testing.T, events string) *history {
 	t.Helper()
 	h := newHistory([]Client{{Java, Idempotent, 0}, {Java, Plain, 0}, {Java, Transactional, 0}, {Franz, Plain, 1}, {Java, Classic, 1}}, 1)
-	h.marks = []int64{100, 200}
+	h.moveStarts = []int64{100, 200}
 	h.members["java-classic"].committed = map[int32]int64{2: 1}
 	for _, line := range spelled(events) {
-		require.NoError(t, h.hear(line))
+		require.NoError(t, h.handleEvent(line))
 	}
 	return h
 }
@@ -61,7 +61,7 @@ func TestJudgeFindsEachFault(t *testing.T) {
 				require.NoError(t, err)
 				log = append(log, r)
 			}
-			v := h.judge(log)
+			v := h.verify(log)
 			var found []Fault
 			for kind, all := range v.Faults {
 				for range all {
@@ -77,7 +77,7 @@ func TestJudgeFindsEachFault(t *testing.T) {
 // In the first move the producer is stopped, and in the second one partition stands still.
 func TestWaits(t *testing.T) {
 	moves := heard(t, "$r 90 ACK $r 0 0 0 0 89;$r 90 IDLE 1;$c 91 GOT $r 0 0 0 0;$c 150 GOT $r 0 0 0 0;$r 190 ACK $r 1 0 0 1 189;$c 199 GOT $r 1 0 0 1;"+
-		"$r 210 ACK $r 3 0 0 2 209;$r 230 ACK $r 2 0 1 0 201;$c 231 GOT $r 2 0 1 0;$c 260 GOT $r 3 0 0 2").judge(nil).Moves
+		"$r 210 ACK $r 3 0 0 2 209;$r 230 ACK $r 2 0 1 0 201;$c 231 GOT $r 2 0 1 0;$c 260 GOT $r 3 0 0 2").verify(nil).Moves
 	const ms = time.Millisecond
 	require.Equal(t, []Move{
 		{Producers: Waits{"franz-plain": 100 * ms}, Consumers: Waits{"java-classic": 108 * ms}, Aborts: map[string]int{}, ReadAgain: 1},
@@ -89,11 +89,11 @@ func TestProgressNeedsNewRecordsInARow(t *testing.T) {
 	require.ElementsMatch(t,
 		[]string{"java-idempotent gets no answers", "java-plain gets no answers", "java-classic doesn't get the records of franz-plain"},
 		heard(t, "$i 20 ACK $i 0 0 0 0 9;$i 20 ACK $i 1 0 1 0 11;$p 20 ACK $p 0 0 0 0 11;$p 20 ACK $p 2 0 0 1 11;"+
-			"$t 20 ACK $t 0 0 0 0 11;$t 20 ACK $t 1 0 1 0 11;$r 20 ACK $r 0 0 0 0 11;$r 20 ACK $r 1 0 1 0 11;$c 21 GOT $r 1 0 1 0").behind(10, 2))
+			"$t 20 ACK $t 0 0 0 0 11;$t 20 ACK $t 1 0 1 0 11;$r 20 ACK $r 0 0 0 0 11;$r 20 ACK $r 1 0 1 0 11;$c 21 GOT $r 1 0 1 0").laggingClients(10, 2))
 }
 
 func TestDeadClientsAndInventedRecordsEndTheRun(t *testing.T) {
 	for _, line := range spelled("$t 1 DEAD fenced;$c 1 GOT nobody 0 0 0 0;$c 1 GOT $r x 0 0 0;nonsense") {
-		require.Error(t, heard(t, "").hear(line), line)
+		require.Error(t, heard(t, "").handleEvent(line), line)
 	}
 }

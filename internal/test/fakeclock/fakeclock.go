@@ -1,4 +1,5 @@
-// Package fakeclock is the one place that enters a bubble of testing/synctest. Package bubble adds a network.
+// Package fakeclock runs a test with the fake clock of testing/synctest. No other package may start a synctest bubble. Package bubble
+// builds on this package, and adds a simulated network.
 package fakeclock
 
 import (
@@ -7,11 +8,11 @@ import (
 	"testing/synctest"
 )
 
-// Test calls f in virtual time.
+// Test calls f with a fake clock.
 //
-// With the race detector, it leaves the process with one processor. Go 1.26 fires all timers of a bubble in one context of
-// the detector, which crashes if two threads do that at once (golang/go#78156). The detector goes by what is synchronised,
-// so it finds races on one processor too.
+// Under the race detector, Test sets GOMAXPROCS to 1 for the rest of the process. Go 1.26 fires all timers of a bubble in one context of
+// the detector, and the detector crashes if two threads do that at once (golang/go#78156). The detector looks for missing synchronisation,
+// so it finds races with one processor too.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if race {

@@ -1,5 +1,5 @@
-// Package fakekafka starts kfake's clusters and their clients, and ends them with the test. They are on the network of
-// the test's context: in memory for a test in a bubble, and else the operating system's.
+// Package fakekafka starts kfake clusters and their clients, and closes them when the test ends. They use the network of the test's
+// context: the simulated network if the test runs in a bubble, and otherwise the operating system's network.
 package fakekafka
 
 import (
@@ -26,8 +26,8 @@ func Start(t testing.TB, opts ...kfake.Opt) *kfake.Cluster {
 	return c
 }
 
-// WithoutAuthorizer lets a cluster say that it checks no rights. kfake lists ACLs although it enforces none, so each of its clients
-// would pass for a super user, whose rights no check can prove.
+// WithoutAuthorizer makes a cluster respond to DescribeACLs with SECURITY_DISABLED. By default, kfake lists ACLs although it enforces none.
+// Each client would then look like a super user, and no check can verify a super user's rights.
 func WithoutAuthorizer(c *kfake.Cluster) *kfake.Cluster {
 	c.ControlKey(kmsg.DescribeACLs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()
@@ -36,7 +36,7 @@ func WithoutAuthorizer(c *kfake.Cluster) *kfake.Cluster {
 	return c
 }
 
-// Options returns what a client needs to reach some brokers, followed by more.
+// Options returns the kgo options for reaching the bootstrap brokers over the test's network, followed by the options in more.
 func Options(t testing.TB, bootstrap []string, more ...kgo.Opt) []kgo.Opt {
 	return slices.Concat([]kgo.Opt{kgo.SeedBrokers(bootstrap...), kgo.Dialer(Dial(t))}, more)
 }
@@ -52,7 +52,7 @@ func Client(t testing.TB, c *kfake.Cluster, opts ...kgo.Opt) *kgo.Client {
 	return ClientAt(t, c.ListenAddrs(), opts...)
 }
 
-// ClientAt returns a client of whatever listens at some addresses.
+// ClientAt returns a client with the given bootstrap addresses.
 func ClientAt(t testing.TB, bootstrap []string, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	cl, err := kgo.NewClient(Options(t, bootstrap, opts...)...)

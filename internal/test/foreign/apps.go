@@ -16,43 +16,47 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Framework runs an [App]. Its value begins the lines that the application prints about itself.
+// Framework names a framework for stream processing, such as Kafka Streams or Flink, in which a test runs an [App]. The application's
+// status lines begin with this name.
 type Framework string
 
-// These are the frameworks. SIGTERM ends each of them in order.
+// These are the frameworks. Each framework shuts down cleanly on SIGTERM.
 const (
-	// KafkaStreams counts with exactly_once_v2. It creates the topics ID-digits-repartition and ID-counts-changelog. It
-	// prints "streams" and REBALANCING, RUNNING or DIED, or RESTORED when it reads its changelog. Its store is on disk if its Client has
-	// default.dsl.store=rocksDB.
+	// KafkaStreams counts records with exactly_once_v2. It creates the topics ID-digits-repartition and ID-counts-changelog. It prints
+	// "streams" followed by REBALANCING, RUNNING or DIED, or by RESTORED when it reads its changelog. Its state store is on disk if
+	// App.Client has default.dsl.store=rocksDB.
 	KafkaStreams Framework = "streams"
 	// Connect has two workers in one JVM. A sink connector writes the input to a file, at least once, and a source connector
 	// writes that file to the output, exactly once. It creates the topics ID-config, ID-offset and ID-status, and also uses
 	// the transactional id connect-cluster-ID. It prints "connect DIED" when a task has failed, and restarts that task.
 	Connect Framework = "connect"
-	// Flink counts in two subtasks, with a checkpoint every 2 s and a savepoint at its end. It prints "flink RESTARTED"
-	// when it goes back to a checkpoint by itself, and "flink DIED".
+	// Flink counts records in two subtasks. It takes a checkpoint every 2 s, and a savepoint when it shuts down. It prints "flink
+	// RESTARTED" when it restarts from a checkpoint by itself, and "flink DIED" when it fails.
 	Flink Framework = "flink"
-	// Spark copies with Structured Streaming, in a batch every 3 s. It ends only while its input gets records. It prints
-	// "spark DIED".
+	// Spark copies records with Structured Streaming, in one batch every 3 s. It can shut down only while new records arrive in its input
+	// topic. It prints "spark DIED" when it fails.
 	Spark Framework = "spark"
 )
 
-// App is an application that reads decimal numbers from one topic, and writes a record for each to another. Streams and
-// Flink write the number, a space, and how many numbers with that last digit they have seen. The others write the number.
+// App is a stream-processing application that a test runs against Lockstep. It reads decimal numbers from one topic, and writes one record
+// for each number to another topic.
+//
+// With Kafka Streams and Flink, an output record holds the number, a space, and the count of the numbers so far with the same last digit.
+// With the other frameworks, it holds only the number.
 type App struct {
 	Framework Framework
-	// ID begins the names of its groups, transactional ids and own topics.
+	// ID is the prefix of the application's groups, transactional ids and internal topics.
 	ID      string
 	In, Out string
-	// Dir holds its state. An application that is started again goes on from there, at any address.
+	// Dir is the folder for the application's state. A restarted application resumes from this state, even with another bootstrap address.
 	Dir string
-	// Client has further settings for all of its clients, such as a login.
+	// Client holds further settings for all of the application's Kafka clients, such as a login.
 	Client map[string]string
-	// Before, unless it is zero, makes Flink begin from the last checkpoint before that time instead of the newest.
+	// Before, if it is set, makes Flink resume from the last checkpoint before that time, instead of from the newest checkpoint.
 	Before time.Time
 }
 
-// Start runs the application, and appends what it prints to a file. The caller ends the process.
+// Start starts the application, and appends its output to the file log. The caller must end the process.
 func (a App) Start(ctx context.Context, bootstrap, log string) (*testkafka.Process, error) {
 	args, err := a.Framework.command(ctx, filepath.Join(a.Dir, "tmp"))
 	if err != nil {
@@ -70,14 +74,15 @@ func (a App) Start(ctx context.Context, bootstrap, log string) (*testkafka.Proce
 		args = append(args, from)
 	}
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), "SPARK_LOCAL_IP=127.0.0.1") // or Spark looks for another interface
+	cmd.Env = append(os.Environ(), "SPARK_LOCAL_IP=127.0.0.1") // otherwise Spark looks for another network interface
 	return testkafka.StartProcess(cmd, log)
 }
 
-// checkpoint returns the checkpoint or savepoint from which Flink begins, or "".
+// checkpoint returns the folder of the checkpoint or savepoint from which Flink resumes, or "" if there is none.
 func (a App) checkpoint() (dir string) {
 	var newest time.Time
-	_ = filepath.Walk(filepath.Join(a.Dir, "checkpoints"), func(path string, file fs.FileInfo, err error) error { // a first start has none
+	_ = filepath.Walk(filepath.Join(a.Dir, "checkpoints"), func(path string, file fs.FileInfo, err error) error {
+		// the folder doesn't exist at the first start
 		switch {
 		case err != nil:
 			return err
@@ -93,8 +98,9 @@ func (a App) checkpoint() (dir string) {
 	return dir
 }
 
-// Sunk returns the lines that Connect's sink has written, which its source must write exactly once.
-func (a App) Sunk() ([]string, error) {
+// SinkLines returns the lines that Connect's sink connector has written to its file. The source connector must write each of these lines to
+// the output topic exactly once.
+func (a App) SinkLines() ([]string, error) {
 	text, err := os.ReadFile(filepath.Join(a.Dir, "lines"))
 	return strings.Fields(string(text)), err
 }
@@ -102,9 +108,9 @@ func (a App) Sunk() ([]string, error) {
 func (f Framework) command(ctx context.Context, tmp string) ([]string, error) {
 	switch f {
 	case KafkaStreams:
-		return StreamsProgram(ctx, tmp, "StreamsJob", text("java/StreamsJob.java"))
+		return StreamsProgram(ctx, tmp, "StreamsJob", embeddedFile("java/StreamsJob.java"))
 	case Connect:
-		return StreamsProgram(ctx, tmp, "ConnectJob", text("java/ConnectJob.java"))
+		return StreamsProgram(ctx, tmp, "ConnectJob", embeddedFile("java/ConnectJob.java"))
 	case Flink:
 		return f.withOwnJars(ctx, tmp, "FlinkJob")
 	case Spark:
@@ -114,7 +120,7 @@ func (f Framework) command(ctx context.Context, tmp string) ([]string, error) {
 	return nil, fmt.Errorf("foreign: no framework %q", f)
 }
 
-// withOwnJars returns the command of a framework that brings its own version of Kafka's client.
+// withOwnJars returns the command that runs a framework which brings its own version of Kafka's client.
 func (f Framework) withOwnJars(ctx context.Context, tmp, class string, flags ...string) ([]string, error) {
 	jars, err := mavenJars(ctx, "foreign-"+string(f), "java/pom-"+string(f)+".xml")
 	if err != nil {
@@ -124,17 +130,19 @@ func (f Framework) withOwnJars(ctx context.Context, tmp, class string, flags ...
 	if err != nil {
 		return nil, err
 	}
-	return compiled(ctx, slices.Insert(args, len(args)-1, flags...), jars, class, text("java/"+class+".java"))
+	return compileCommand(ctx, slices.Insert(args, len(args)-1, flags...), jars, class, embeddedFile("java/"+class+".java"))
 }
 
-// Tally compares an application's output with its input. The output is exact if all lists are empty.
+// Tally lists the differences between the input and the output of a stream-processing application in a test. If all lists are empty, the
+// application has processed each input exactly once.
 type Tally struct {
 	Missing  []int    // inputs without an output
-	Repeated []int    // inputs with several
+	Repeated []int    // inputs with several outputs
 	Wrong    []string // outputs without an input, or whose count is repeated or too high
 }
 
-// TallyOf takes the values of the committed records of both topics, in any order. No input may occur twice.
+// TallyOf compares the values of the committed records of the input topic and the output topic. The values may be in any order, but no
+// input may occur twice.
 func TallyOf(inputs, outputs []string) (t Tally) {
 	seen, withDigit := map[int]int{}, map[int]int{}
 	for _, in := range inputs {
@@ -146,7 +154,7 @@ func TallyOf(inputs, outputs []string) (t Tally) {
 	counted := map[[2]int]bool{}
 	for _, out := range outputs {
 		var n, count int
-		fields, _ := fmt.Sscan(out, &n, &count) // not all write a count
+		fields, _ := fmt.Sscan(out, &n, &count) // only some frameworks write a count
 		_, known := seen[n]
 		known = known && fields > 0
 		if known {

@@ -17,21 +17,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Checker holds what the clients' output is compared with: the destination's own answers for ordinary topics, the
-// source's records for mirrored ones.
+// Checker verifies what a real Kafka client library reported after a test ran it through Lockstep's proxy. For ordinary topics, it compares
+// the client's output with what the destination's brokers return. For mirrored topics, it compares the output with the source's records.
 type Checker struct {
 	// Destination and Proxy are bootstrap addresses.
 	Destination, Proxy string
 	Job                Job
-	// Source are the records of each mirrored topic as a read_committed reader of the source gets them.
+	// Source holds the records of each mirrored topic, as a read_committed consumer of the source gets them.
 	Source map[string][]oracle.Rec
-	// Ends are the source's ends of those topics, which may lie behind markers.
+	// Ends holds the source's end offset of each mirrored topic. Transaction markers may lie between the last record and the end offset.
 	Ends map[string]int64
-	// Brokers are the addresses under which the proxy shows brokers.
+	// Brokers are the brokers' addresses that the proxy advertises.
 	Brokers []string
 }
 
-// Prepare creates what a job needs for a client, at the destination.
+// Prepare creates the topics and group configs on the destination that the job needs for one client.
 func (c *Checker) Prepare(ctx context.Context, client Client) error {
 	p := c.Job.Prefix + "-" + client.Name
 	for topic, partitions := range map[string]int32{p: 2, p + "-txn": 1, p + "-words": 1, p + "-counts": 1} {
@@ -62,7 +62,7 @@ func (c *Checker) Prepare(ctx context.Context, client Client) error {
 	return nil
 }
 
-// Check looks at all that a client printed in one case.
+// Check verifies all lines that a client printed in one test case.
 func (c *Checker) Check(ctx context.Context, client Client, k Case, lines []Line) error {
 	var mine []Line
 	done := false
@@ -83,25 +83,25 @@ func (c *Checker) Check(ctx context.Context, client Client, k Case, lines []Line
 	p := c.Job.Prefix + "-" + client.Name
 	switch k {
 	case Produce:
-		return c.produced(ctx, client, p, mine)
+		return c.checkProduce(ctx, client, p, mine)
 	case Group, KIP848:
-		return c.consumed(ctx, k, p, mine)
+		return c.checkConsume(ctx, k, p, mine)
 	case Admin:
-		return c.admin(ctx, client, p, mine)
+		return c.checkAdmin(ctx, client, p, mine)
 	case Txn:
-		return c.txn(ctx, client, p, mine)
+		return c.checkTxn(ctx, client, p, mine)
 	case Share:
-		return c.shared(ctx, p, mine)
+		return c.checkShare(ctx, p, mine)
 	case Streams:
-		return c.streams(ctx, p, mine)
+		return c.checkStreams(ctx, p, mine)
 	case Tools:
-		return c.tools(ctx, p, mine)
+		return c.checkTools(ctx, p, mine)
 	}
 	return fmt.Errorf("no case %q", k)
 }
 
-// log is what a reader of the destination gets of a topic, by partition and offset.
-func (c *Checker) log(ctx context.Context, topic string, partitions int32) (map[[2]int64]oracle.Rec, error) {
+// readTopic reads a topic's committed records directly from the destination, and returns them by partition and offset.
+func (c *Checker) readTopic(ctx context.Context, topic string, partitions int32) (map[[2]int64]oracle.Rec, error) {
 	out := map[[2]int64]oracle.Rec{}
 	for p := range partitions {
 		recs, err := oracle.Dump(ctx, c.Destination, topic, p, oracle.ReadCommitted)
@@ -115,7 +115,7 @@ func (c *Checker) log(ctx context.Context, topic string, partitions int32) (map[
 	return out, nil
 }
 
-// compare says whether lines are the records of want, each once.
+// compare returns an error unless the lines in got are exactly the records in want, with each record once.
 func compare(want map[[2]int64]oracle.Rec, got []Line, keys bool) error {
 	seen := map[[2]int64]bool{}
 	for _, l := range got {
@@ -137,10 +137,10 @@ func compare(want map[[2]int64]oracle.Rec, got []Line, keys bool) error {
 	return nil
 }
 
-// produced: offsets as acknowledged are those in the log, and each codec reached the broker as it was asked for
-// (PX-007: a client that saw other versions than it expects falls back to none).
-func (c *Checker) produced(ctx context.Context, client Client, topic string, got []Line) error {
-	want, err := c.log(ctx, topic, 2)
+// checkProduce checks that the acknowledged offsets match the offsets in the log, and that each batch reached the broker with the requested
+// codec. A client falls back to no compression if the API versions are not the ones that it expects (PX-007).
+func (c *Checker) checkProduce(ctx context.Context, client Client, topic string, got []Line) error {
+	want, err := c.readTopic(ctx, topic, 2)
 	if err != nil {
 		return err
 	}
@@ -168,25 +168,25 @@ func (c *Checker) produced(ctx context.Context, client Client, topic string, got
 
 func codecName(c oracle.Codec) string { return []string{"none", "gzip", "snappy", "lz4", "zstd"}[c] }
 
-// consumed: two members of each group got everything once, the second went on where the first had committed, and the
-// commits are the ends.
-func (c *Checker) consumed(ctx context.Context, k Case, p string, got []Line) error {
-	ordinary, err := c.log(ctx, p, 2)
+// checkConsume checks that the two members of each group together got every record once. The second member must have resumed at the first
+// member's commit, and the final commits must be the ends of the partitions.
+func (c *Checker) checkConsume(ctx context.Context, k Case, p string, got []Line) error {
+	ordinary, err := c.readTopic(ctx, p, 2)
 	if err != nil {
 		return err
 	}
-	if err := c.group(ctx, p+"-"+string(k)+"-"+p, p, ordinary, got); err != nil {
+	if err := c.checkGroup(ctx, p+"-"+string(k)+"-"+p, p, ordinary, got); err != nil {
 		return err
 	}
 	for _, m := range c.Job.Mirrored {
-		if err := c.group(ctx, p+"-"+string(k)+"-"+m.Name, m.Name, c.source(m.Name), got); err != nil {
+		if err := c.checkGroup(ctx, p+"-"+string(k)+"-"+m.Name, m.Name, c.sourceRecords(m.Name), got); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *Checker) source(topic string) map[[2]int64]oracle.Rec {
+func (c *Checker) sourceRecords(topic string) map[[2]int64]oracle.Rec {
 	out := map[[2]int64]oracle.Rec{}
 	for _, r := range c.Source[topic] {
 		out[[2]int64{int64(r.Partition), r.Offset}] = r
@@ -194,7 +194,7 @@ func (c *Checker) source(topic string) map[[2]int64]oracle.Rec {
 	return out
 }
 
-func (c *Checker) group(ctx context.Context, group, topic string, want map[[2]int64]oracle.Rec, got []Line) error {
+func (c *Checker) checkGroup(ctx context.Context, group, topic string, want map[[2]int64]oracle.Rec, got []Line) error {
 	got = slices.DeleteFunc(slices.Clone(got), func(l Line) bool { return l.Topic != topic })
 	if err := compare(want, got, true); err != nil {
 		return err
@@ -212,11 +212,11 @@ func (c *Checker) group(ctx context.Context, group, topic string, want map[[2]in
 		}
 		ends[l.Partition] = l.Offset + 1
 	}
-	return c.committed(ctx, group, topic, ends)
+	return c.checkCommits(ctx, group, topic, ends)
 }
 
-// committed: the group's commits, through the proxy and at the destination itself.
-func (c *Checker) committed(ctx context.Context, group, topic string, want map[int32]int64) error {
+// checkCommits checks a group's committed offsets, both through the proxy and directly at the destination.
+func (c *Checker) checkCommits(ctx context.Context, group, topic string, want map[int32]int64) error {
 	for _, addr := range []string{c.Proxy, c.Destination} {
 		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(addr, ",")...))
 		if err != nil {
@@ -238,7 +238,7 @@ func (c *Checker) committed(ctx context.Context, group, topic string, want map[i
 	return nil
 }
 
-func (c *Checker) admin(ctx context.Context, client Client, p string, got []Line) error {
+func (c *Checker) checkAdmin(ctx context.Context, client Client, p string, got []Line) error {
 	if len(got) != 1 || got[0].Admin == nil {
 		return fmt.Errorf("%d admin views", len(got))
 	}
@@ -256,10 +256,10 @@ func (c *Checker) admin(ctx context.Context, client Client, p string, got []Line
 	case v.Start != start || v.End != end:
 		return fmt.Errorf("the mirrored topic is %d…%d, want %d…%d", v.Start, v.End, start, end)
 	}
-	return c.gone(ctx, p+"-new")
+	return c.checkDeleted(ctx, p+"-new")
 }
 
-func (c *Checker) gone(ctx context.Context, topic string) error {
+func (c *Checker) checkDeleted(ctx context.Context, topic string) error {
 	return oracle.Retry(ctx, func() error {
 		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(c.Destination, ",")...))
 		if err != nil {
@@ -274,8 +274,8 @@ func (c *Checker) gone(ctx context.Context, topic string) error {
 	})
 }
 
-func (c *Checker) txn(ctx context.Context, client Client, p string, got []Line) error {
-	want, err := c.log(ctx, p+"-txn", 1)
+func (c *Checker) checkTxn(ctx context.Context, client Client, p string, got []Line) error {
+	want, err := c.readTopic(ctx, p+"-txn", 1)
 	if err != nil {
 		return err
 	}
@@ -289,11 +289,11 @@ func (c *Checker) txn(ctx context.Context, client Client, p string, got []Line) 
 	if !slices.Equal(values, []string{"c0", "c1", "c2", "d0", "d1"}) {
 		return fmt.Errorf("read_committed read %v", values)
 	}
-	if end, err := oracle.LiveEnd(ctx, c.Destination, p+"-txn", 0); err != nil || end < 10 {
+	if end, err := oracle.VisibleEnd(ctx, c.Destination, p+"-txn", 0); err != nil || end < 10 {
 		return fmt.Errorf("the log ends at %d: three aborted records and three markers are missing (%w)", end, err)
 	}
 	at := int64(7)
-	if client.Name == "franz-go" { // its transactions commit what was read
+	if client.Name == "franz-go" { // franz-go's transactions commit the offsets of the records that it has read
 		for _, r := range c.Source[c.Job.Mirrored[0].Name] {
 			if r.Offset+1 >= at {
 				at = r.Offset + 1
@@ -301,23 +301,24 @@ func (c *Checker) txn(ctx context.Context, client Client, p string, got []Line) 
 			}
 		}
 	}
-	return c.committed(ctx, p+"-txn-offsets", c.Job.Mirrored[0].Name, map[int32]int64{0: at})
+	return c.checkCommits(ctx, p+"-txn-offsets", c.Job.Mirrored[0].Name, map[int32]int64{0: at})
 }
 
-// shared: the records of the ordinary topic and of the mirrored one, each once.
-func (c *Checker) shared(ctx context.Context, p string, got []Line) error {
-	want, err := c.log(ctx, p, 2)
+// checkShare checks that the share groups got each record of the ordinary topic and of the mirrored topic once.
+func (c *Checker) checkShare(ctx context.Context, p string, got []Line) error {
+	want, err := c.readTopic(ctx, p, 2)
 	if err != nil {
 		return err
 	}
 	mirrored := c.Job.Mirrored[0].Name
 	n := len(slices.DeleteFunc(slices.Clone(got), func(l Line) bool { return l.Topic == mirrored }))
-	return errors.Join(compare(want, got[:n], true), compare(c.source(mirrored), got[n:], true))
+	return errors.Join(compare(want, got[:n], true), compare(c.sourceRecords(mirrored), got[n:], true))
 }
 
-// streams: each word's counts are 1, 2, 3 … up to how often it is in the input, over the restart.
-func (c *Checker) streams(ctx context.Context, p string, got []Line) error {
-	input, err := c.log(ctx, p+"-words", 1)
+// checkStreams checks that the counts of each word are 1, 2, 3 and so on, up to the word's frequency in the input. The application's
+// restart must not disturb this sequence.
+func (c *Checker) checkStreams(ctx context.Context, p string, got []Line) error {
+	input, err := c.readTopic(ctx, p+"-words", 1)
 	if err != nil {
 		return err
 	}
@@ -351,7 +352,7 @@ func (c *Checker) streams(ctx context.Context, p string, got []Line) error {
 	return nil
 }
 
-// javaSplit is Java's split(" "): without empty words at the end.
+// javaSplit works like Java's split(" "), which drops empty words at the end.
 func javaSplit(s string) []string {
 	w := strings.Split(s, " ")
 	for len(w) > 1 && w[len(w)-1] == "" {
@@ -360,8 +361,8 @@ func javaSplit(s string) []string {
 	return w
 }
 
-// tools: what the command-line tools print.
-func (c *Checker) tools(ctx context.Context, p string, got []Line) error {
+// checkTools checks the output of Kafka's command-line tools.
+func (c *Checker) checkTools(ctx context.Context, p string, got []Line) error {
 	m := c.Job.Mirrored[0].Name
 	recs := c.Source[m]
 	end := c.Ends[m]
@@ -406,8 +407,8 @@ func (c *Checker) tools(ctx context.Context, p string, got []Line) error {
 	if len(want) > 0 {
 		return fmt.Errorf("tools that did not run: %v", slices.Sorted(maps.Keys(want)))
 	}
-	if err := c.committed(ctx, group+"-mirrored", m, map[int32]int64{0: 5}); err != nil {
+	if err := c.checkCommits(ctx, group+"-mirrored", m, map[int32]int64{0: 5}); err != nil {
 		return err
 	}
-	return c.gone(ctx, p+"-tools")
+	return c.checkDeleted(ctx, p+"-tools")
 }

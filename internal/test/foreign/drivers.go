@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Driver is a program that runs the clients of one language (in one version).
+// Driver names a test program that runs the Kafka client libraries of one programming language, in one set of versions.
 type Driver string
 
 // The drivers.
@@ -24,11 +24,11 @@ const (
 	// PythonOld has an old librdkafka.
 	PythonOld Driver = "python-old"
 	Node      Driver = "node"
-	// JavaFrameworks has only steady clients.
+	// JavaFrameworks runs only the long-running clients of [Steady].
 	JavaFrameworks Driver = "java-frameworks"
 )
 
-// Tools are the programs that a driver needs beside those of every real-Kafka test.
+// Tools returns the programs that a driver needs in addition to the programs that every test with real Kafka needs.
 func (d Driver) Tools() []string {
 	switch d {
 	case Python, PythonOld:
@@ -40,29 +40,29 @@ func (d Driver) Tools() []string {
 	}
 }
 
-var all = []oracle.Codec{oracle.None, oracle.Gzip, oracle.Snappy, oracle.LZ4, oracle.Zstd}
+var allCodecs = []oracle.Codec{oracle.None, oracle.Gzip, oracle.Snappy, oracle.LZ4, oracle.Zstd}
 
 const (
-	noTxn   = "the library has no transactions"
-	noNew   = "the library has no KIP-848 groups"
-	noShare = "the library has no share groups"
-	notOwn  = "part of Java 4.3 alone"
+	noTxn    = "the library has no transactions"
+	noKIP848 = "the library has no KIP-848 groups"
+	noShare  = "the library has no share groups"
+	javaOnly = "part of Java 4.3 alone"
 )
 
-// Clients are all of them.
+// Clients returns all client libraries that the tests cover.
 func Clients() []Client {
-	old := map[Case]string{KIP848: noNew, Share: noShare, Streams: notOwn, Tools: notOwn}
-	bare := map[Case]string{Txn: noTxn, KIP848: noNew, Share: noShare, Streams: notOwn, Tools: notOwn}
+	old := map[Case]string{KIP848: noKIP848, Share: noShare, Streams: javaOnly, Tools: javaOnly}
+	bare := map[Case]string{Txn: noTxn, KIP848: noKIP848, Share: noShare, Streams: javaOnly, Tools: javaOnly}
 	return []Client{
 		{
-			Name: "java", Library: "kafka-clients, Kafka Streams and tools 4.3.1 (Java)", Driver: Java, Codecs: all,
+			Name: "java", Library: "kafka-clients, Kafka Streams and tools 4.3.1 (Java)", Driver: Java, Codecs: allCodecs,
 			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share, Streams, Tools},
 		},
 		{
 			Name:    "java-2.8",
 			Library: "kafka-clients 2.8.2 (Java)",
 			Driver:  Java28,
-			Codecs:  all,
+			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn},
 			Lacks:   old,
 		},
@@ -70,24 +70,24 @@ func Clients() []Client {
 			Name:    "librdkafka",
 			Library: "librdkafka 2.16.1 (confluent-kafka for Python)",
 			Driver:  Python,
-			Codecs:  all,
+			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn, KIP848},
-			Lacks:   map[Case]string{Share: "the library's own are a preview", Streams: notOwn, Tools: notOwn},
+			Lacks:   map[Case]string{Share: "the library's own are a preview", Streams: javaOnly, Tools: javaOnly},
 		},
 		{
-			Name: "librdkafka-old", Library: "librdkafka 2.0.2 (confluent-kafka for Python)", Driver: PythonOld, Codecs: all, Long: true,
+			Name: "librdkafka-old", Library: "librdkafka 2.0.2 (confluent-kafka for Python)", Driver: PythonOld, Codecs: allCodecs, Long: true,
 			Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old,
 		},
 		{
-			Name: "franz-go", Library: "franz-go 1.22.3 (Go)", Driver: Golang, Codecs: all,
-			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share}, Lacks: map[Case]string{Streams: notOwn, Tools: notOwn},
+			Name: "franz-go", Library: "franz-go 1.22.3 (Go)", Driver: Golang, Codecs: allCodecs,
+			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share}, Lacks: map[Case]string{Streams: javaOnly, Tools: javaOnly},
 		},
-		{Name: "sarama", Library: "sarama 1.61.1 (Go)", Driver: Golang, Codecs: all, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
+		{Name: "sarama", Library: "sarama 1.61.1 (Go)", Driver: Golang, Codecs: allCodecs, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
 		{
 			Name:    "kafka-go",
 			Library: "segmentio/kafka-go 0.4.51 (Go)",
 			Driver:  Golang,
-			Codecs:  all,
+			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin},
 			Lacks:   bare,
 		},
@@ -95,7 +95,7 @@ func Clients() []Client {
 			Name:    "kafka-python",
 			Library: "kafka-python 3.0.12",
 			Driver:  Python,
-			Codecs:  all,
+			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn},
 			Lacks:   old,
 		},
@@ -103,7 +103,7 @@ func Clients() []Client {
 			Name:    "aiokafka",
 			Library: "aiokafka 0.14.0 (Python)",
 			Driver:  Python,
-			Codecs:  all,
+			Codecs:  allCodecs,
 			Cases:   []Case{Produce, Group, Admin, Txn},
 			Lacks:   old,
 		},
@@ -117,27 +117,27 @@ func Clients() []Client {
 //go:embed java python node
 var files embed.FS
 
-// command is the driver's program and first arguments. What it needs is installed once per machine. A JVM gets tmp for
-// its temporary files.
+// command returns the driver's program and first arguments. It installs the driver's dependencies once per machine. A JVM uses tmp for its
+// temporary files.
 func (d Driver) command(ctx context.Context, tmp string) ([]string, error) {
 	switch d {
 	case Golang:
-		return golang(ctx)
+		return goCommand(ctx)
 	case Java:
-		return java(ctx, testkafka.DefaultVersion, tmp, true)
+		return javaCommand(ctx, testkafka.DefaultVersion, tmp, true)
 	case Java28:
-		return java(ctx, "2.8.2", tmp, false)
+		return javaCommand(ctx, "2.8.2", tmp, false)
 	case Python:
-		return python(ctx, clients.Requirements)
+		return pythonCommand(ctx, clients.Requirements)
 	case PythonOld:
-		return python(ctx, text("python/requirements-old.txt"))
+		return pythonCommand(ctx, embeddedFile("python/requirements-old.txt"))
 	case Node:
-		return node(ctx)
+		return nodeCommand(ctx)
 	}
 	return nil, fmt.Errorf("foreign: no driver %q", d)
 }
 
-// Install makes a driver ready, so that what is downloaded the first time is not part of a test's time.
+// Install installs a driver's dependencies in advance, so that the first download doesn't count towards a test's time.
 func (d Driver) Install(ctx context.Context) error {
 	tmp, remove, err := testkafka.Scratch("lockstep-driver")
 	if err != nil {
@@ -148,24 +148,24 @@ func (d Driver) Install(ctx context.Context) error {
 	return err
 }
 
-func text(name string) string {
+func embeddedFile(name string) string {
 	b, err := files.ReadFile(name)
 	if err != nil {
-		panic(err) // it is embedded
+		panic(err) // the file is embedded, so reading it can't fail
 	}
 	return string(b)
 }
 
-func texts(names ...string) map[string]string {
+func embeddedFiles(names ...string) map[string]string {
 	all := map[string]string{}
 	for _, n := range names {
-		all[n] = text(n)
+		all[n] = embeddedFile(n)
 	}
 	return all
 }
 
-// golang builds the nested module. The build cache knows when there is nothing to do.
-func golang(ctx context.Context) ([]string, error) {
+// goCommand builds the Go driver, which is a nested module, and returns its command. Go's build cache makes repeated builds cheap.
+func goCommand(ctx context.Context) ([]string, error) {
 	cache, err := testkafka.CacheDir()
 	if err != nil {
 		return nil, err
@@ -173,40 +173,42 @@ func golang(ctx context.Context) ([]string, error) {
 	return GoProgram(ctx, ".", filepath.Join(cache, "foreign-go", "driver"))
 }
 
-// moduleDir finds internal/test/foreign/golang above the working directory: a nested module can't be embedded.
+// moduleDir returns the path of internal/test/foreign/golang in the repository of the working directory. The Go driver is built from that
+// folder, because a nested module can't be embedded.
 func moduleDir() (string, error) {
 	root, err := testkafka.Repository()
 	return filepath.Join(root, "internal", "test", "foreign", "golang"), err
 }
 
-// java compiles the driver against a version's jars. Matrix.java is for all versions, New.java for today's.
-func java(ctx context.Context, version, tmp string, today bool) ([]string, error) {
+// javaCommand compiles the Java driver against the jars of one Kafka version, and returns its command. Matrix.java works with all versions,
+// and New.java only with the current version.
+func javaCommand(ctx context.Context, version, tmp string, current bool) ([]string, error) {
 	cp, err := mavenJars(ctx, "foreign-java-"+version, "java/pom.xml", "-Dkv="+version)
 	if err != nil {
 		return nil, err
 	}
 	sources := []string{"java/Matrix.java"}
-	if today {
+	if current {
 		sources = append(sources, "java/New.java")
-		// The broker's jars have the tools.
+		// The command-line tools are in the broker's jars.
 		kafka, err := testkafka.Libs(ctx, version)
 		if err != nil {
 			return nil, err
 		}
 		cp = kafka + string(os.PathListSeparator) + cp
 	}
-	classes, err := clients.Compile(ctx, cp, texts(sources...))
+	classes, err := clients.Compile(ctx, cp, embeddedFiles(sources...))
 	if err != nil {
 		return nil, err
 	}
 	cp += string(os.PathListSeparator) + classes
 	args := []string{"java"}
-	if today {
+	if current {
 		a, err := testkafka.Java(ctx, version, tmp)
 		if err != nil {
 			return nil, err
 		}
-		args = append(args, a[:len(a)-1]...) // the class-data archive serves any class path that begins with its own
+		args = append(args, a[:len(a)-1]...) // the class-data archive stays valid when entries are appended to its class path
 	} else {
 		args, err = smallJVM(tmp)
 		if err != nil {
@@ -218,10 +220,10 @@ func java(ctx context.Context, version, tmp string, today bool) ([]string, error
 
 // mavenJars fetches the dependencies of an embedded pom into a folder of the cache, and returns their class path.
 func mavenJars(ctx context.Context, folder, pom string, properties ...string) (string, error) {
-	return testkafka.MavenJars(ctx, folder, []byte(text(pom)), properties...)
+	return testkafka.MavenJars(ctx, folder, []byte(embeddedFile(pom)), properties...)
 }
 
-// smallJVM returns the command of a JVM without the brokers' jars. Its class path must follow.
+// smallJVM returns the command of a JVM without the brokers' jars. The caller must append the class path.
 func smallJVM(tmp string) ([]string, error) {
 	temp, err := testkafka.JVMTemp(tmp)
 	return []string{
@@ -231,19 +233,19 @@ func smallJVM(tmp string) ([]string, error) {
 	}, err
 }
 
-// python returns the driver's command in a virtual environment with these requirements.
-func python(ctx context.Context, requirements string) ([]string, error) {
+// pythonCommand returns the driver's command in a virtual environment with these requirements.
+func pythonCommand(ctx context.Context, requirements string) ([]string, error) {
 	interpreter, err := clients.Interpreter(ctx, requirements)
 	if err != nil {
 		return nil, err
 	}
-	dir, err := clients.Built(ctx, "scripts", "", texts("python/matrix.py", "python/rdkafka.py", "python/pure.py", "python/aio.py"), nil)
+	dir, err := clients.BuildCached(ctx, "scripts", "", embeddedFiles("python/matrix.py", "python/rdkafka.py", "python/pure.py", "python/aio.py"), nil)
 	return []string{interpreter, filepath.Join(dir, "matrix.py")}, err
 }
 
-// node installs the locked packages.
-func node(ctx context.Context) ([]string, error) {
-	dir, err := clients.Built(ctx, "node", "", texts("node/package.json", "node/package-lock.json", "node/matrix.js"),
+// nodeCommand installs the packages that package-lock.json pins, and returns the command of the Node.js driver.
+func nodeCommand(ctx context.Context) ([]string, error) {
+	dir, err := clients.BuildCached(ctx, "node", "", embeddedFiles("node/package.json", "node/package-lock.json", "node/matrix.js"),
 		func(ctx context.Context, dir string) error {
 			return testkafka.Run(ctx, dir, "npm", "ci", "--no-audit", "--no-fund", "--ignore-scripts")
 		})

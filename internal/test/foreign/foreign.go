@@ -1,6 +1,6 @@
-// Package foreign runs the Kafka clients that people use, of every language, as black boxes through the proxy: one
-// program for each language (a driver) goes through the same cases with one of its clients and prints what the client
-// saw, one JSON object a line. What is right is decided here, not in the drivers.
+// Package foreign tests the proxy with the Kafka client libraries that people use, in several languages, as black boxes. Each language has
+// one program, called a driver. A driver runs the same test cases with one of its libraries, and prints what the client observed, as one
+// JSON object per line. The drivers check nothing themselves: this package decides whether their output is correct.
 package foreign
 
 import (
@@ -16,62 +16,65 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Case is what a client is put through.
+// Case names a test scenario, such as producing or transactions, that each Kafka client library runs through Lockstep's proxy.
 type Case string
 
-// The cases, in the order in which drivers run them. "Both" topics are an ordinary one of the destination and mirrored
-// ones.
+// These are the test cases, in the order in which the drivers run them.
 const (
 	// Produce writes batches with each of the client's codecs to an ordinary topic.
 	Produce Case = "produce"
-	// Group reads half of both topics in a classic consumer group, commits, leaves, and reads on with another member.
+	// Group reads an ordinary topic of the destination and the mirrored topics in a classic consumer group. One member reads half of the
+	// records, commits and leaves. Another member then reads the rest.
 	Group Case = "group"
-	// Admin creates, describes and deletes a topic, lists groups and asks for a mirrored topic's offsets.
+	// Admin creates, describes and deletes a topic, lists the groups, and requests a mirrored topic's offsets.
 	Admin Case = "admin"
-	// Txn commits, aborts, commits with a group's offsets, and reads the topic back read_committed.
+	// Txn commits a transaction, aborts a second, and commits a third together with a group's offsets. It then reads the topic with
+	// read_committed.
 	Txn Case = "txn"
-	// KIP848 is Group with the new group protocol.
+	// KIP848 is like Group, but uses the group protocol of KIP-848.
 	KIP848 Case = "kip848"
-	// Share reads the ordinary topic in a share group, and the mirrored one in another.
+	// Share reads the ordinary topic in one share group, and the mirrored topic in another share group.
 	Share Case = "share"
-	// Streams counts words of a mirrored topic with exactly_once_v2, is closed and started again.
+	// Streams counts the words of a mirrored topic with Kafka Streams and exactly_once_v2. The application is restarted during the count.
 	Streams Case = "streams"
-	// Tools are the stock command-line tools.
+	// Tools runs Kafka's own command-line tools.
 	Tools Case = "tools"
-	// Reauth keeps one connection for longer than SASL sessions last; of Node alone, and not among Cases.
+	// Reauth keeps one connection open for longer than a SASL session lasts. Only the driver Node has this case, and [Cases] doesn't return
+	// it.
 	Reauth Case = "reauth"
-	// End reads each mirrored topic until the client's position is the end that it is told, or for 30 s. Its lines have the
-	// isolation level as Session, and the position as Offset. It is not among Cases.
+	// End reads each mirrored topic until the client's position reaches the end offset that the broker reports, or for at most 30 s. In its
+	// output lines, Session is the isolation level, and Offset is the position. [Cases] doesn't return this case.
 	End Case = "end"
 )
 
-// Cases are all of them in their order.
+// Cases returns the standard test cases, in the order in which they run.
 func Cases() []Case { return []Case{Produce, Group, Admin, Txn, KIP848, Share, Streams, Tools} }
 
-// Client is a client library in one version.
+// Client describes one version of a Kafka client library that Lockstep is tested with, and which test cases and codecs the library
+// supports.
 type Client struct {
-	// Name is a word for topics and groups.
+	// Name is a short name, which is used in the names of topics and groups.
 	Name string
-	// Library is its name and version for people.
+	// Library is the library's name and version, for display.
 	Library string
-	// Driver is the program that runs it.
+	// Driver is the program that runs the library.
 	Driver Driver
-	// Cases are what the client can do; Lacks says for the others why not.
+	// Cases are the test cases that the client supports. For each other case, Lacks gives the reason why the client doesn't support it.
 	Cases []Case
 	Lacks map[Case]string
-	// Codecs are those that it can write and read.
+	// Codecs are the compression codecs that the client can write and read.
 	Codecs []oracle.Codec
-	// Long clients run in the long tests only.
+	// Long is set if the client runs only in the long tests.
 	Long bool
 }
 
-// Title is the library with its version, for a table's row.
+// Title returns the library's name and version, for a row of a table.
 func (c Client) Title() string {
 	name, _, _ := strings.Cut(strings.Replace(c.Library, ", Kafka Streams and tools", "", 1), " (")
 	return name
 }
 
-// Has says whether the client goes through a case.
+// Has reports whether the client supports a test case.
 func (c Client) Has(k Case) bool {
 	for _, x := range c.Cases {
 		if x == k {
@@ -81,29 +84,30 @@ func (c Client) Has(k Case) bool {
 	return false
 }
 
-// Job is what a driver is told.
+// Job holds the arguments for one run of a program that tests a Kafka client library: the bootstrap address, the topics, the library and
+// the test cases.
 type Job struct {
 	Bootstrap string
-	// Prefix begins the names of all topics and groups: topic PREFIX-CLIENT (two partitions) and PREFIX-CLIENT-txn
-	// (one) have to exist; groups are PREFIX-CLIENT-CASE-TOPIC.
+	// Prefix begins the names of all topics and groups. The topics PREFIX-CLIENT (with two partitions) and PREFIX-CLIENT-txn (with one
+	// partition) must exist. The groups are named PREFIX-CLIENT-CASE-TOPIC.
 	Prefix string
-	// Mirrored are the mirrored topics and how many records each holds; the first is used where one will do.
+	// Mirrored lists the mirrored topics, each with its number of records. A test case that needs only one topic uses the first.
 	Mirrored []Topic
-	// Client and Cases are what to run.
+	// Client names the library to test, and Cases are the test cases to run.
 	Client string
 	Cases  []Case
-	// SASL is user:password for SASL PLAIN; "": none. Only the driver Node knows it.
+	// SASL is user:password for SASL PLAIN, or "" for no login. Only the driver Node supports it.
 	SASL string
 }
 
-// Topic is a mirrored topic of one partition.
+// Topic names a mirrored topic with one partition that a tested client reads, and gives the topic's number of records.
 type Topic struct {
 	Name  string
 	Count int
 }
 
-// Line is one line of a driver's output. Every case of every client ends with a line that has Done or Error; the
-// others are what it saw.
+// Line is one JSON line of output from a program that tests a Kafka client library. Most lines report something that the client observed,
+// such as a record. The last line of each test case has Done or Error set.
 type Line struct {
 	Client string `json:"client"`
 	Case   Case   `json:"case"`
@@ -111,7 +115,7 @@ type Line struct {
 	Error  string `json:"error"`
 	Millis int64  `json:"ms"`
 
-	// A record written (Codec is set) or read.
+	// The following fields describe a record that was written or read. Codec is set only for a written record.
 	Topic     string `json:"topic"`
 	Session   int    `json:"session"`
 	Partition int32  `json:"p"`
@@ -120,9 +124,9 @@ type Line struct {
 	Value     []byte `json:"v"`
 	Codec     string `json:"codec"`
 
-	// Told is the end that the case End was told.
+	// Told is the end offset that the broker reported to the client in the case End.
 	Told int64 `json:"told"`
-	// What Admin saw: see the drivers' admin.
+	// Admin holds the results of the case Admin. Each driver's admin code fills it in.
 	Admin *AdminView `json:"admin"`
 	// Text is a tool's output.
 	Text string `json:"text"`
@@ -130,18 +134,18 @@ type Line struct {
 	Counts map[string]int64 `json:"counts"`
 }
 
-// AdminView is what a client's admin calls answered.
+// AdminView holds the results of a tested client library's admin calls, such as the brokers' addresses and the list of groups.
 type AdminView struct {
-	// Partitions of the created topic, and the addresses of all brokers.
+	// Partitions is the number of partitions of the created topic, and Addresses are the addresses of all brokers.
 	Partitions int      `json:"partitions"`
 	Addresses  []string `json:"addresses"`
 	Groups     []string `json:"groups"`
-	// Start and End of the mirrored topic; −1: the client has no call for it.
+	// Start and End are the mirrored topic's offsets. They are −1 if the client has no call that returns them.
 	Start int64 `json:"start"`
 	End   int64 `json:"end"`
 }
 
-// Run runs a driver with one client to its end.
+// Run runs a job with a driver, waits until the driver exits, and returns the driver's output.
 func Run(ctx context.Context, d Driver, j Job) ([]Line, error) {
 	tmp, remove, err := testkafka.Scratch("lockstep-driver")
 	if err != nil {
@@ -174,7 +178,7 @@ func Run(ctx context.Context, d Driver, j Job) ([]Line, error) {
 	in.Buffer(nil, 64<<20)
 	for in.Scan() {
 		if !bytes.HasPrefix(in.Bytes(), []byte("{")) {
-			continue // a library that writes to standard output
+			continue // some libraries write their own messages to standard output
 		}
 		var l Line
 		if err := json.Unmarshal(in.Bytes(), &l); err != nil {

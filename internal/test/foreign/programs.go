@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/clients"
 )
 
-// GoProgram builds a package of the module with the pinned clients for Go, and returns the command that runs it.
+// GoProgram builds a package of the nested module that pins the Go client libraries, and returns the command that runs the binary.
 func GoProgram(ctx context.Context, pkg, binary string) ([]string, error) {
 	src, err := moduleDir()
 	if err != nil {
@@ -18,19 +18,19 @@ func GoProgram(ctx context.Context, pkg, binary string) ([]string, error) {
 	return []string{binary}, testkafka.Run(ctx, src, "go", "build", "-o", binary, pkg)
 }
 
-// NodeProgram returns the command that runs a script with kafkajs, whose path is the script's first argument.
+// NodeProgram returns the command that runs a script with Node.js. The script gets the path of kafkajs as its first argument.
 func NodeProgram(ctx context.Context, script string) ([]string, error) {
-	driver, err := node(ctx)
+	driver, err := nodeCommand(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return []string{driver[0], "-e", script, filepath.Join(filepath.Dir(driver[1]), "node_modules", "kafkajs")}, nil
 }
 
-// StreamsProgram compiles a class against Java's client, Kafka Streams and Connect with its connectors for files. It
-// returns the command that runs it.
+// StreamsProgram compiles a class, and returns the command that runs it. The class may use Java's client, Kafka Streams, and Kafka Connect
+// with its file connectors.
 func StreamsProgram(ctx context.Context, tmp, class, source string) ([]string, error) {
-	driver, err := java(ctx, testkafka.DefaultVersion, tmp, true)
+	driver, err := javaCommand(ctx, testkafka.DefaultVersion, tmp, true)
 	if err != nil {
 		return nil, err
 	}
@@ -38,11 +38,11 @@ func StreamsProgram(ctx context.Context, tmp, class, source string) ([]string, e
 	if err != nil {
 		return nil, err
 	}
-	return compiled(ctx, driver[:len(driver)-2], cp, class, source)
+	return compileCommand(ctx, driver[:len(driver)-2], cp, class, source)
 }
 
-// compiled compiles a class, and completes a command that ends in -cp.
-func compiled(ctx context.Context, args []string, cp, class, source string) ([]string, error) {
+// compileCommand compiles a class, and appends the class path and the class's name to args. args must end in -cp.
+func compileCommand(ctx context.Context, args []string, cp, class, source string) ([]string, error) {
 	classes, err := clients.Compile(ctx, cp, map[string]string{class + ".java": source})
 	return append(args, cp+string(os.PathListSeparator)+classes, class), err
 }

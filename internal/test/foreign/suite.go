@@ -18,12 +18,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Suite is a public test suite of a client library, built from the library's source as the Go module cache has it.
+// Suite is the compiled test suite of a Kafka client library, which can be run against any bootstrap address. It is built from the
+// library's source in the Go module cache.
 type Suite struct {
 	binary, dir string
 }
 
-// FranzSuite builds franz-go's own tests, in the version that golang/go.mod pins. dir is for its files.
+// FranzSuite builds franz-go's own tests in dir, in the version that golang/go.mod pins.
 func FranzSuite(ctx context.Context, dir string) (*Suite, error) {
 	from, err := moduleDir()
 	if err != nil {
@@ -38,7 +39,7 @@ func FranzSuite(ctx context.Context, dir string) (*Suite, error) {
 	if err != nil {
 		return nil, fmt.Errorf("foreign: franz-go's folder: %w", err)
 	}
-	// The module cache is read-only, and a module there is nobody's main module.
+	// The source is copied, because the module cache is read-only, and a module in the cache can't be built as the main module.
 	src := filepath.Join(dir, "franz-go")
 	if err := os.CopyFS(src, os.DirFS(strings.TrimSpace(string(out)))); err != nil {
 		return nil, fmt.Errorf("foreign: copy franz-go: %w", err)
@@ -47,13 +48,13 @@ func FranzSuite(ctx context.Context, dir string) (*Suite, error) {
 	return s, testkafka.Run(ctx, src, "go", "test", "-mod=mod", "-c", "-o", s.binary, "./pkg/kgo")
 }
 
-// Outcomes are PASS, FAIL or SKIP for each test of a run.
+// Outcomes maps each test of a client library's test suite to its result in one run: PASS, FAIL or SKIP.
 type Outcomes map[string]string
 
-// Count is how many tests had an outcome.
+// Count returns the number of tests with the given outcome.
 func (o Outcomes) Count(what string) int { return len(o.Names(what)) }
 
-// Names are the tests that had an outcome.
+// Names returns the names of the tests with the given outcome.
 func (o Outcomes) Names(what string) []string {
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(o)) {
@@ -64,11 +65,11 @@ func (o Outcomes) Names(what string) []string {
 	return out
 }
 
-// Worse are the tests that did not pass here although they passed there.
-func (o Outcomes) Worse(there Outcomes) []string {
+// Regressions returns the tests that passed in baseline, but did not pass in o.
+func (o Outcomes) Regressions(baseline Outcomes) []string {
 	var out []string
-	for _, name := range slices.Sorted(maps.Keys(there)) {
-		if there[name] == "PASS" && o[name] != "PASS" {
+	for _, name := range slices.Sorted(maps.Keys(baseline)) {
+		if baseline[name] == "PASS" && o[name] != "PASS" {
 			out = append(out, name)
 		}
 	}
@@ -77,7 +78,7 @@ func (o Outcomes) Worse(there Outcomes) []string {
 
 var outcomeRE = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+) `)
 
-// Run runs the tests whose names match. What they print goes to log. A test that was running when the process ended has
+// Run runs the tests whose names match, and writes their output to log. A test that was still running when the process ended counts as
 // failed.
 func (s *Suite) Run(ctx context.Context, seeds, match string, timeout time.Duration, log io.Writer, env ...string) (Outcomes, error) {
 	cmd := testkafka.Command(ctx, s.binary, "-test.v", "-test.run", match, "-test.timeout", timeout.String())
@@ -102,10 +103,10 @@ func (s *Suite) Run(ctx context.Context, seeds, match string, timeout time.Durat
 			out[m[2]] = m[1]
 		}
 	}
-	_ = r.Close() // should a line be too long, the process must not wait for us
+	_ = r.Close() // if a line was too long to scan, the process must not block on the pipe
 	err := <-ended
 	var exit *exec.ExitError
-	if errors.As(err, &exit) { // some test failed: that is in the outcomes
+	if errors.As(err, &exit) { // a test has failed, which the outcomes already show
 		err = nil
 	}
 	return out, errors.Join(err, in.Err())

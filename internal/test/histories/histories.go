@@ -10,10 +10,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Check is rapid.Check, which draws 100 histories. With LOCKSTEP_HISTORIES, a
-// duration, it goes on with others for so long: most of the faults that such tests
-// found were in one history of thousands. Call it from the Test function itself:
-// that is how `make histories` finds the tests.
+// Check runs a property test with rapid.Check, which tries 100 random histories. If LOCKSTEP_HISTORIES is set to a duration, Check keeps
+// trying further histories for that long. Long runs matter, because most bugs that these tests found showed in only one of thousands of
+// histories.
+//
+// Call Check directly from the Test function, because `make histories` finds the tests by that call.
 func Check(t *testing.T, property func(*rapid.T)) {
 	t.Helper()
 	var long time.Duration
@@ -25,17 +26,17 @@ func Check(t *testing.T, property func(*rapid.T)) {
 		}
 	}
 	for end := time.Now().Add(long); ; {
-		rapid.Check(quiet{t}, property)
+		rapid.Check(filteredT{t}, property)
 		if !time.Now().Before(end) {
 			return
 		}
 	}
 }
 
-// quiet leaves out what rapid says of each hundred that passed.
-type quiet struct{ *testing.T }
+// filteredT is a testing.T that drops the message which the property-testing library rapid logs after every hundred passed cases.
+type filteredT struct{ *testing.T }
 
-func (q quiet) Logf(format string, args ...any) {
+func (q filteredT) Logf(format string, args ...any) {
 	q.Helper()
 	if !strings.HasPrefix(format, "[rapid] OK") {
 		q.T.Logf(format, args...)

@@ -1,6 +1,5 @@
-// Package leaktest finds goroutines that a test leaves behind. goleak itself
-// waits less than half a second for those that are about to end, which is too
-// little on a machine that has more to do.
+// Package leaktest finds goroutines that a test leaks. It wraps goleak, which waits less than half a second for goroutines that are about
+// to end. That is too short on a busy machine.
 package leaktest
 
 import (
@@ -12,18 +11,18 @@ import (
 	"go.uber.org/goleak"
 )
 
-// patience bounds the wait for goroutines that have been told to end.
-const patience = time.Minute
+// exitTimeout is how long to wait for goroutines that are shutting down.
+const exitTimeout = time.Minute
 
 func find(opts []goleak.Option) error {
-	for end := time.Now().Add(patience); ; {
+	for end := time.Now().Add(exitTimeout); ; {
 		if err := goleak.Find(opts...); err == nil || time.Now().After(end) {
 			return err
 		}
 	}
 }
 
-// None fails the test if goroutines are left.
+// None fails the test if any goroutines have leaked.
 func None(t testing.TB, opts ...goleak.Option) {
 	t.Helper()
 	if err := find(opts); err != nil {
@@ -31,8 +30,7 @@ func None(t testing.TB, opts ...goleak.Option) {
 	}
 }
 
-// Main is a package's TestMain: it fails if goroutines are left after the last
-// test.
+// Main serves as a package's TestMain. It runs the tests, and fails if any goroutines have leaked after the last test.
 func Main(m *testing.M) {
 	code := m.Run()
 	if code == 0 {

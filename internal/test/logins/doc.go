@@ -1,6 +1,7 @@
-// Package logins holds tests only. They give the same stores, keys, certificates, JAAS files and krb5.conf files to Kafka's
-// own classes and to Lockstep, and compare who is trusted, with which key, as which user.
+// Package logins contains only tests. The tests give the same stores, keys, certificates, JAAS files and krb5.conf files to Kafka's own
+// classes and to Lockstep. They then compare whom each side trusts, which key it uses, and as which user it logs in.
 //
-// Each case states its result once. TestLogins holds Lockstep to that, and needs no Java. TestLoginsOfKafka holds Kafka to
-// it, in one JVM and without a broker. Where the two differ on purpose, the case has both results and the reason.
+// Each case states its expected result once. TestLogins checks Lockstep against that result, and needs no Java. TestLoginsOfKafka checks
+// Kafka against the same result, in one JVM and without a broker. Where Lockstep differs from Kafka on purpose, the case has both results
+// and the reason.
 package logins

@@ -1,4 +1,4 @@
-// Package memlog is a partition's log in memory, for tests that need every kind of batch and no broker.
+// Package memlog provides a partition's log in memory, for tests that need every kind of batch but no broker.
 package memlog
 
 import (
@@ -12,13 +12,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Record is a record of a [Batch].
+// Record describes one Kafka record of a [Batch] that a test builds.
 type Record struct {
 	Key, Value string
-	Removed    bool // by the cleaner
+	Removed    bool // the log cleaner has removed the record
 }
 
-// Batch describes a batch. Its producer has no id unless Idempotent or Transactional is set.
+// Batch describes a Kafka record batch that a test wants to build. The batch has no producer id unless Idempotent or Transactional is set.
 type Batch struct {
 	Records                   []Record
 	Time                      int64
@@ -82,11 +82,12 @@ func (b Batch) encode(attributes int16) protocol.Batch {
 	return out
 }
 
-// Log is a physical log. Its zero value is empty.
+// Log is a partition's log in memory, with the batches and offsets as a broker would store them. Tests use it in place of a broker. The
+// zero value is an empty log.
 type Log struct {
 	All        []protocol.Batch
 	Start, End int64
-	Epoch      int32 // the leader's
+	Epoch      int32 // the current leader epoch
 }
 
 // Append writes a copy of b, and returns its base offset.
@@ -100,7 +101,7 @@ func (l *Log) Append(b protocol.Batch) int64 {
 // Ends returns the log start and the high watermark.
 func (l *Log) Ends(context.Context) (start, end int64, _ error) { return l.Start, l.End, nil }
 
-// Batches calls f for a copy of each batch that reaches into [from, to).
+// Batches calls f with a copy of each batch that overlaps the offsets [from, to).
 func (l *Log) Batches(_ context.Context, from, to int64, f func(protocol.Batch) error) error {
 	for _, b := range l.All {
 		if from < to && b.NextOffset() > from && b.BaseOffset() < to {

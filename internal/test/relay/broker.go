@@ -9,23 +9,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Broker stands in front of one broker. It hands requests and answers on frame by frame, and may change the ApiVersions
-// answers and hold requests back. The broker has to advertise the relay's address to those who come through it
-// (testkafka.Listener).
+// Broker is a TCP relay that a test puts in front of one Kafka broker. It forwards requests and responses, and lets the test lower the
+// Fetch version in ApiVersions responses, or delay and drop requests. The broker must advertise the relay's address to the clients that
+// connect through the relay (see testkafka.Listener).
 type Broker struct {
 	Relay
 
-	mu       sync.Mutex
-	maxFetch int16 // 0: the broker's own
-	answered map[int16]int
-	age      int // of MaxFetch
-	pass     func(key int16, frame []byte) bool
+	mu          sync.Mutex
+	maxFetch    int16 // 0 leaves the broker's version unchanged
+	fetchCounts map[int16]int
+	resets      int // the number of calls of SetMaxFetch
+	onRequest   func(key int16, frame []byte) bool
 }
 
-// ToBroker relays from an address to another until the test's end.
+// ToBroker starts a relay that listens at from, and forwards to the broker at to, until the test ends.
 func ToBroker(t testing.TB, from, to string) *Broker {
 	t.Helper()
-	r := &Broker{answered: map[int16]int{}}
+	r := &Broker{fetchCounts: map[int16]int{}}
 	r.Carry = r.carry
 	if _, err := r.Listen(t, from, to); err != nil {
 		t.Fatal(err)
@@ -33,42 +33,42 @@ func ToBroker(t testing.TB, from, to string) *Broker {
 	return r
 }
 
-// MaxFetch lowers the newest Fetch version in ApiVersions answers (0: no more), and closes all connections: a broker of
-// another version has taken this one's place.
-func (r *Broker) MaxFetch(v int16) {
+// SetMaxFetch limits the highest Fetch version in ApiVersions responses to v, or removes the limit if v is 0. It also closes all
+// connections. To clients, it looks as if a broker of another version had replaced the broker.
+func (r *Broker) SetMaxFetch(v int16) {
 	r.mu.Lock()
 	r.maxFetch = v
-	clear(r.answered)
-	r.age++
+	clear(r.fetchCounts)
+	r.resets++
 	r.mu.Unlock()
-	r.Cut()
+	r.Disconnect()
 }
 
-// Fetches is how many Fetch requests of each version were handed on since MaxFetch.
+// Fetches returns how many Fetch requests of each version have been forwarded since the last call of SetMaxFetch.
 func (r *Broker) Fetches() map[int16]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := map[int16]int{}
-	for v, n := range r.answered {
+	for v, n := range r.fetchCounts {
 		out[v] = n
 	}
 	return out
 }
 
-// OnRequest sets what looks at each request before it is handed on (nil: nothing). False: it is not handed on, and its
-// connection is closed.
+// OnRequest sets a function that is called with each request before the request is forwarded. If f returns false, the request is dropped,
+// and its connection is closed. A nil f removes the function.
 func (r *Broker) OnRequest(f func(key int16, frame []byte) bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pass = f
+	r.onRequest = f
 }
 
 func (r *Broker) carry(client, broker net.Conn) {
 	r.mu.Lock()
-	age := r.age
+	resets := r.resets
 	r.mu.Unlock()
 	var mu sync.Mutex
-	versions := map[int32]int16{} // ApiVersions requests under way: their versions
+	versions := map[int32]int16{} // the versions of the ApiVersions requests in flight, by correlation id
 	Frames(client, broker, func(f []byte) []byte {
 		if len(f) < 8 {
 			return nil
@@ -77,10 +77,10 @@ func (r *Broker) carry(client, broker net.Conn) {
 		version := int16(binary.BigEndian.Uint16(f[2:]))
 		corr := int32(binary.BigEndian.Uint32(f[4:]))
 		r.mu.Lock()
-		if key == int16(kmsg.Fetch) && age == r.age { // not what one of before had still to say
-			r.answered[version]++
+		if key == int16(kmsg.Fetch) && resets == r.resets { // don't count connections from before the last SetMaxFetch
+			r.fetchCounts[version]++
 		}
-		pass := r.pass
+		pass := r.onRequest
 		r.mu.Unlock()
 		if pass != nil && !pass(key, f) {
 			return nil
@@ -100,13 +100,13 @@ func (r *Broker) carry(client, broker net.Conn) {
 		delete(versions, int32(binary.BigEndian.Uint32(f)))
 		mu.Unlock()
 		if is {
-			return r.lowered(f, v)
+			return r.limitFetchVersion(f, v)
 		}
 		return f
 	})
 }
 
-func (r *Broker) lowered(f []byte, version int16) []byte {
+func (r *Broker) limitFetchVersion(f []byte, version int16) []byte {
 	r.mu.Lock()
 	limit := r.maxFetch
 	r.mu.Unlock()

@@ -18,7 +18,7 @@ func TestABrokerLooksOlderAndMissesRequests(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
 	r := ToBroker(t, l.Addr().String(), c.ListenAddrs()[0])
-	r.MaxFetch(11)
+	r.SetMaxFetch(11)
 	conn, err := new(kconn.Dialer).Init().Dial(t.Context(), l.Addr().String())
 	require.NoError(t, err)
 	defer conn.Close()

@@ -7,9 +7,10 @@ import (
 	"sync"
 )
 
-// Frames is for a Relay's Carry. It hands Kafka's frames on, each as request or answer returns it. They get a frame
-// without its length, and may block. If one returns nil, both connections are closed.
-func Frames(client, server net.Conn, request, answer func(frame []byte) []byte) {
+// Frames forwards Kafka frames between a client and a server, and is meant to be called from [Relay.Carry]. It passes each frame, without
+// its length prefix, to the function request or response, and forwards what that function returns. The functions may block. If one of them
+// returns nil, both connections are closed.
+func Frames(client, server net.Conn, request, response func(frame []byte) []byte) {
 	pump := func(from, to net.Conn, change func([]byte) []byte) {
 		defer func() { _, _ = client.Close(), server.Close() }()
 		for {
@@ -32,6 +33,6 @@ func Frames(client, server net.Conn, request, answer func(frame []byte) []byte) 
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() { pump(client, server, request) })
-	pump(server, client, answer)
+	pump(server, client, response)
 	wg.Wait()
 }

@@ -6,49 +6,52 @@ import (
 	"time"
 )
 
-// Link is a long line between two sites, which several relays can share as their Carry. It must be mended before they close.
+// Link simulates a long-distance network link between two sites, which a test can delay or stall. Several relays can share one Link by
+// using its method Carry. A stalled Link must be resumed before the relays are closed.
 type Link struct {
 	Delay time.Duration // in each direction
 
-	mu     sync.Mutex
-	mended chan struct{} // nil while the link works
+	mu      sync.Mutex
+	resumed chan struct{} // nil while the link works
 }
 
-// Cut makes the link silent, as a dead router does: connections stay open, and their bytes wait until it is mended.
-func (l *Link) Cut() {
+// Stall stops all traffic on the link, as a failed router does. Connections stay open, and their bytes wait until Resume is called.
+func (l *Link) Stall() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mended == nil {
-		l.mended = make(chan struct{})
+	if l.resumed == nil {
+		l.resumed = make(chan struct{})
 	}
 }
 
-// Mend lets the bytes pass again.
-func (l *Link) Mend() {
+// Resume lets the bytes pass again.
+func (l *Link) Resume() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mended != nil {
-		close(l.mended)
-		l.mended = nil
+	if l.resumed != nil {
+		close(l.resumed)
+		l.resumed = nil
 	}
 }
 
-// Carry copies bytes in both directions until the server's side has ended.
+// Carry copies bytes in both directions until the server has closed its connection.
 func (l *Link) Carry(client, server net.Conn) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		l.pass(server, client)
+		l.forward(server, client)
 		if half, ok := server.(interface{ CloseWrite() error }); !ok || half.CloseWrite() != nil {
 			_ = server.Close()
 		}
 	})
-	l.pass(client, server)
+	l.forward(client, server)
 	_ = client.Close()
 	wg.Wait()
 }
 
-// pass delays each piece on its own, so that the delay doesn't limit the rate. The stream's end travels as a piece too.
-func (l *Link) pass(to, from net.Conn) {
+// forward copies bytes in one direction. It delays each chunk separately, so that the delay doesn't limit the throughput. The end of the
+// stream is delayed like a chunk.
+// +Link.pass/piece piece is a chunk of bytes in transit on a simulated network link, with the time at which it is to be delivered.
+func (l *Link) forward(to, from net.Conn) {
 	type piece struct {
 		bytes []byte
 		due   time.Time
@@ -68,10 +71,10 @@ func (l *Link) pass(to, from net.Conn) {
 	for p := range pieces {
 		time.Sleep(time.Until(p.due))
 		l.mu.Lock()
-		mended := l.mended
+		resumed := l.resumed
 		l.mu.Unlock()
-		if mended != nil {
-			<-mended
+		if resumed != nil {
+			<-resumed
 		}
 		if _, err := to.Write(p.bytes); err != nil {
 			_ = from.Close()

@@ -58,12 +58,12 @@ func TestAnAddressMovesAndGoesDown(t *testing.T) {
 		return ask(c)
 	}
 	require.Equal(t, "a?", through())
-	r.Move(a, b)
+	r.SetServers(a, b)
 	require.ElementsMatch(t, []string{"a?", "b?"}, []string{through(), through()})
 	r.SetDown(true)
 	require.Empty(t, through())
 	r.SetDown(false)
-	r.Move(b)
+	r.SetServers(b)
 	require.Equal(t, "b?", through())
 }
 
@@ -71,7 +71,7 @@ func TestADialerLosesAnswersAndIsCut(t *testing.T) {
 	addr, requests := server(t, "a")
 	var r Relay
 	defer r.Close()
-	r.LoseAnswers(true)
+	r.DropResponses(true)
 	c, err := r.Socket(t.Context(), "tcp", addr)
 	require.NoError(t, err)
 	require.Empty(t, ask(c))

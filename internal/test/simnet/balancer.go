@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// Balancer passes each port of its address on to the same port of its servers, in turn. It stands for a TCP load
-// balancer that can't fail, and costs no hop.
+// Balancer is a simulated TCP load balancer for tests. It passes each connection to the same port of one of its servers, which take turns.
+// It never fails, and adds no latency.
 type Balancer struct {
 	n       *Network
-	servers []netip.Addr // those that are up
+	servers []netip.Addr // the servers that are up
 	turn    int
 }
 
-// Balancer adds one without servers.
+// Balancer adds a load balancer with the given IP address and no servers.
 func (n *Network) Balancer(ip string) *Balancer {
 	defer n.lock()()
 	b := &Balancer{n: n}
@@ -21,8 +21,8 @@ func (n *Network) Balancer(ip string) *Balancer {
 	return b
 }
 
-// SetUp marks a server as up or down. The connections to one that is down are closed on both sides, as HAProxy's
-// `on-marked-down shutdown-sessions` does. What has reached that server stays in its sockets.
+// SetUp marks a server as up or down. When a server goes down, its connections are closed on both sides, as with HAProxy's `on-marked-down
+// shutdown-sessions`. Bytes that have already reached the server stay in its sockets.
 func (b *Balancer) SetUp(ip string, up bool) {
 	server := netip.MustParseAddr(ip)
 	defer b.n.lock()()
@@ -39,7 +39,8 @@ func (b *Balancer) SetUp(ip string, up bool) {
 	}
 }
 
-// listenerAt returns who answers at an address, or nil, and the balancer that lies between.
+// listenerAt returns the listener that a connection to an address would reach, or nil. If the address is a load balancer's, listenerAt also
+// returns the load balancer.
 func (n *Network) listenerAt(to netip.AddrPort) (*listener, *Balancer) {
 	b := n.balancers[to.Addr()]
 	if b == nil {

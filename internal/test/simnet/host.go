@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// Host is one process on the network. It implements network.Simulated, and may listen on any address.
+// Host is one process on a test's simulated network, which the test can kill or freeze. It implements network.Simulated, and may listen on
+// any address.
 type Host struct {
 	n          *Network
 	name, site string
@@ -24,8 +25,8 @@ func (n *Network) Host(site, name string) *Host { return &Host{n: n, name: name,
 
 func (h *Host) at(place string) bool { return place == Anywhere || place == h.name || place == h.site }
 
-// Kill ends the process for the network. Its sockets are reset, what it has not got out is lost, and it gets no new
-// sockets. So its goroutines can end in order without anybody hearing of it.
+// Kill simulates the death of the process. The host's sockets are reset, its unsent bytes are lost, and it can't open new sockets. So the
+// process's goroutines can shut down cleanly without any effect on other hosts.
 func (h *Host) Kill() {
 	h.n.change(func() {
 		h.dead, h.frozen = true, false
@@ -51,17 +52,17 @@ func (h *Host) SetDown(down bool) {
 func (h *Host) resetAll() {
 	for c := range h.n.conns {
 		if c.h == h {
-			c.abandon()
+			c.abort()
 		}
 	}
 }
 
-// SetFrozen stops the process or lets it go on, as SIGSTOP and SIGCONT do. Its kernel still accepts connections and
-// bytes. The process reads nothing, its event loops stand still, and what it writes leaves when it wakes up. Its timers
-// do fire meanwhile, because a bubble has only one clock.
+// SetFrozen suspends or resumes the process, as SIGSTOP and SIGCONT do. While the process is frozen, its kernel still accepts connections
+// and bytes. The process reads nothing, its event loops don't run, and the bytes that it writes are sent only after it resumes. Its timers
+// still fire, because all hosts share one fake clock.
 func (h *Host) SetFrozen(frozen bool) { h.n.change(func() { h.frozen = frozen && !h.dead }) }
 
-// AwaitCPU returns when the process may run.
+// AwaitCPU blocks while the process is frozen, and sometimes adds a random delay.
 func (h *Host) AwaitCPU() {
 	h.n.mu.Lock()
 	for h.frozen {
@@ -72,21 +73,21 @@ func (h *Host) AwaitCPU() {
 	time.Sleep(pause)
 }
 
-// Transport makes a connection for each request, so none is left when a test ends.
+// Transport returns an HTTP transport that opens a new connection for each request, so that no connection remains when a test ends.
 func (h *Host) Transport() http.RoundTripper {
 	return &http.Transport{DialContext: h.DialContext, DisableKeepAlives: true}
 }
 
 func tcp(a netip.AddrPort) net.Addr { return net.TCPAddrFromAddrPort(a) }
 
-func failed(op string, at netip.AddrPort, err error) error {
+func opError(op string, at netip.AddrPort, err error) error {
 	if errno, ok := err.(syscall.Errno); ok { //nolint:errorlint // only a bare number needs the name of its call
 		err = os.NewSyscallError(op, errno)
 	}
 	return &net.OpError{Op: op, Net: "tcp", Addr: tcp(at), Err: err}
 }
 
-// DialContext connects to an IP address and port. It waits while the link is cut.
+// DialContext connects to an IP address and port. It waits while the link is down.
 func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -103,15 +104,15 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 		}
 		switch done := began.Add(2*n.o.Latency + there.Delay + back.Delay); {
 		case ctx.Err() != nil:
-			return nil, failed("dial", to, ctx.Err())
+			return nil, opError("dial", to, ctx.Err())
 		case time.Now().Before(done):
 			n.wait(&n.changed, done)
 		case h.dead:
-			return nil, failed("dial", to, syscall.ECONNREFUSED) // A dead host's dial fails even if the link is cut.
-		case h.frozen || there.Cut || back.Cut:
-			n.changed.Wait() // Neither a connection nor a refusal comes until the host thaws, or the link is mended.
+			return nil, opError("dial", to, syscall.ECONNREFUSED) // A dead host's dial fails even if the link is down.
+		case h.frozen || there.Down || back.Down:
+			n.changed.Wait() // The dial neither succeeds nor fails until the host resumes, or the link is up again.
 		case h.down || l == nil || l.h.down:
-			return nil, failed("dial", to, syscall.ECONNREFUSED)
+			return nil, opError("dial", to, syscall.ECONNREFUSED)
 		default:
 			near, far := n.connect(h, l, to)
 			far.via, l.backlog = via, append(l.backlog, far)
@@ -121,17 +122,18 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 	}
 }
 
-// Pair connects the host to itself.
+// Pair returns both ends of a connection from the host to itself.
 func (h *Host) Pair() (net.Conn, net.Conn, error) {
 	defer h.n.lock()()
 	at := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), 0)
 	if h.dead || h.down {
-		return nil, nil, failed("socketpair", at, syscall.ECONNREFUSED)
+		return nil, nil, opError("socketpair", at, syscall.ECONNREFUSED)
 	}
 	near, far := h.n.connect(h, &listener{h: h, addr: at}, at)
 	return near, far, nil
 }
 
+// listener is a net.Listener on a test's simulated network.
 type listener struct {
 	h       *Host
 	addr    netip.AddrPort
@@ -152,7 +154,7 @@ func (h *Host) Listen(_, address string) (net.Listener, error) {
 		at = netip.AddrPortFrom(at.Addr(), n.freePort())
 	}
 	if n.listeners[at] != nil || h.dead {
-		return nil, failed("listen", at, syscall.EADDRINUSE)
+		return nil, opError("listen", at, syscall.EADDRINUSE)
 	}
 	l := &listener{h: h, addr: at}
 	l.ready.L, n.listeners[at] = &n.mu, l
@@ -166,7 +168,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	for {
 		switch {
 		case l.closed:
-			return nil, failed("accept", l.addr, net.ErrClosed)
+			return nil, opError("accept", l.addr, net.ErrClosed)
 		case len(l.backlog) == 0:
 			l.ready.Wait()
 		case l.h.frozen:
@@ -191,7 +193,7 @@ func (l *listener) close() {
 	}
 	delete(l.h.n.listeners, l.addr)
 	for _, c := range l.backlog {
-		c.abandon()
+		c.abort()
 	}
 	l.closed, l.backlog = true, nil
 	l.ready.Broadcast()

@@ -65,7 +65,7 @@ func (p *pair) hear(c net.Conn, want string, end error) {
 
 func TestBytesKeepTheirOrderBeyondTheWindow(t *testing.T) {
 	withPair(t, Options{Jitter: time.Second}, func(p *pair) {
-		want := make([]byte, 3*window)
+		want := make([]byte, 3*bufferSize)
 		for i := range want {
 			want[i] = byte(i / 1001)
 		}
@@ -83,7 +83,7 @@ func TestBytesKeepTheirOrderBeyondTheWindow(t *testing.T) {
 
 func TestALinkThatIsCutOneWay(t *testing.T) {
 	withPair(t, Options{}, func(p *pair) {
-		p.n.SetLink("here", "server", Link{Cut: true})
+		p.n.SetLink("here", "server", Link{Down: true})
 		p.say(p.near, "late")
 		p.say(p.far, "passes")
 		p.hear(p.far, "", os.ErrDeadlineExceeded)
@@ -93,7 +93,7 @@ func TestALinkThatIsCutOneWay(t *testing.T) {
 		_, err := p.client.DialContext(ctx, "tcp", balanced)
 		require.ErrorIs(p, err, context.DeadlineExceeded)
 		require.NoError(p, p.near.Close())
-		p.n.Mend()
+		p.n.ResetLinks()
 		p.hear(p.far, "late", nil)
 	})
 }

@@ -1,5 +1,5 @@
-// Package testbrowser drives a headless Chromium for tests. It speaks the DevTools protocol over a pair of pipes, on
-// which each message is JSON and ends with a zero byte, so it needs neither a port nor a driver.
+// Package testbrowser drives a headless Chromium for tests. It speaks the DevTools protocol over a pair of pipes, so it needs neither a
+// port nor a driver. Each message on the pipes is JSON, and ends with a zero byte.
 package testbrowser
 
 import (
@@ -23,13 +23,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// patience bounds each wait, on a machine that has much else to do.
-const patience = 5 * time.Minute
+// waitTimeout limits each wait. It is long enough for a busy machine.
+const waitTimeout = 5 * time.Minute
 
-// Params are the parameters of a DevTools method.
+// Params are the parameters of a call to Chromium over the DevTools protocol, by name.
 type Params = map[string]any
 
-// Browser is a Chromium with one tab. An uncaught exception in a page fails the test.
+// Browser is a headless Chromium with one tab, through which a test uses Lockstep's web pages. An uncaught exception in a page fails the
+// test.
 type Browser struct {
 	// Requests lists the method and URL of every request that pages have made.
 	Requests []string
@@ -41,7 +42,7 @@ type Browser struct {
 	calls   int
 }
 
-// Start starts a browser that ends with the test. Without chromium on the PATH, it skips the test loudly.
+// Start starts a browser that is closed when the test ends. If chromium is not on the PATH, Start skips the test, and prints a warning.
 func Start(t testing.TB) *Browser {
 	t.Helper()
 	testkafka.RequirePrograms(t, "chromium")
@@ -54,7 +55,7 @@ func Start(t testing.TB) *Browser {
 		"--disable-lcd-text", "--font-render-hinting=none",
 		"--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "about:blank")
 	if os.Geteuid() == 0 {
-		cmd.Args = append(cmd.Args, "--no-sandbox") // Chromium refuses to run as root without it
+		cmd.Args = append(cmd.Args, "--no-sandbox") // Chromium refuses to run as root without this flag
 	}
 	in, to, err := os.Pipe()
 	require.NoError(t, err)
@@ -65,7 +66,7 @@ func Start(t testing.TB) *Browser {
 	require.NoError(t, err)
 	_, _ = in.Close(), out.Close()
 	t.Cleanup(func() {
-		_ = syscall.Kill(-p.Pid(), syscall.SIGKILL) // its own process group, which has its renderers too
+		_ = syscall.Kill(-p.Pid(), syscall.SIGKILL) // kill Chromium's process group, which includes its renderers
 		<-p.Done()
 		_, _ = to.Close(), from.Close()
 	})
@@ -92,7 +93,7 @@ func (b *Browser) call(method string, params Params, into any) error {
 	require.NoError(b.t, err)
 	_, err = b.to.Write(append(request, 0))
 	require.NoError(b.t, err)
-	require.NoError(b.t, b.raw.SetReadDeadline(time.Now().Add(patience)))
+	require.NoError(b.t, b.raw.SetReadDeadline(time.Now().Add(waitTimeout)))
 	for {
 		raw, err := b.from.ReadBytes(0)
 		require.NoError(b.t, err, method)
@@ -106,7 +107,8 @@ func (b *Browser) call(method string, params Params, into any) error {
 		switch {
 		case m.Method == "Runtime.exceptionThrown":
 			b.t.Errorf("the page has thrown: %s", raw)
-		case m.Method == "Network.requestWillBeSent" && !strings.HasPrefix(m.Params.Request.URL, "data:"): // Chromium's own filters
+		case m.Method == "Network.requestWillBeSent" && !strings.HasPrefix(m.Params.Request.URL, "data:"):
+			// Chromium loads its own filters from data: URLs
 			b.Requests = append(b.Requests, m.Params.Request.Method+" "+m.Params.Request.URL)
 		case m.ID != b.calls:
 		case m.Error != nil:
@@ -119,10 +121,10 @@ func (b *Browser) call(method string, params Params, into any) error {
 	}
 }
 
-// Desktop makes the window a small laptop's, with light colours.
+// Desktop gives the window the size of a small laptop's screen, and a light colour scheme.
 func (b *Browser) Desktop() { b.screen(1280, 720, 1, "light") }
 
-// Phone makes the window a phone's, with dark colours.
+// Phone gives the window the size of a phone's screen, and a dark colour scheme.
 func (b *Browser) Phone() { b.screen(390, 760, 2, "dark") }
 
 func (b *Browser) screen(width, height, scale int, colours string) {
@@ -138,7 +140,8 @@ func (b *Browser) screen(width, height, scale int, colours string) {
 // Open begins to load a page.
 func (b *Browser) Open(url string) { b.Call("Page.navigate", Params{"url": url}, nil) }
 
-// Eval returns the value of a script as text, or its error, as while the page is being loaded.
+// Eval runs a script, and returns its value as text. If the script fails, for example because the page is still loading, Eval returns the
+// error's text.
 func (b *Browser) Eval(script string) string {
 	var r struct {
 		Result struct {
@@ -159,7 +162,7 @@ func (b *Browser) Eval(script string) string {
 func (b *Browser) Await(script, pattern string) string {
 	b.t.Helper()
 	re, got := regexp.MustCompile(pattern), ""
-	err := await.Poll{Every: 200 * time.Millisecond, Limit: patience}.For(b.t.Context(), func(context.Context) error {
+	err := await.Poll{Every: 200 * time.Millisecond, Limit: waitTimeout}.For(b.t.Context(), func(context.Context) error {
 		got = b.Eval(script)
 		if !re.MatchString(got) {
 			return fmt.Errorf("%s\nis %q, and doesn't match %s", script, got, pattern)
@@ -174,20 +177,21 @@ func (b *Browser) Await(script, pattern string) string {
 
 const visibleText = `[...document.querySelectorAll(%q)].filter(e => e.checkVisibility() && %s).map(e => e.textContent).join('\n')`
 
-// Shows waits until the texts of the visible elements that a selector finds, one a line, match a regular expression.
+// Shows waits until the text of the visible elements that match selector matches a regular expression. The elements' texts are joined with
+// newlines.
 func (b *Browser) Shows(selector, pattern string) string {
 	b.t.Helper()
 	return b.Await(fmt.Sprintf(visibleText, selector, "true"), pattern)
 }
 
-// ShowsFirst is Shows for the elements that can be read without scrolling.
+// ShowsFirst is like Shows, but considers only the elements that are visible without scrolling.
 func (b *Browser) ShowsFirst(selector, pattern string) string {
 	b.t.Helper()
 	return b.Await(fmt.Sprintf(visibleText, selector, "e.getBoundingClientRect().bottom + scrollY <= innerHeight"), pattern)
 }
 
-// Click waits until an element is visible and not covered, and clicks it. Both happen in one step, because a live page
-// may move the element at any time.
+// Click waits until an element is visible and not covered, and clicks it. The check and the click are one step, because a page that updates
+// itself may move the element at any time.
 func (b *Browser) Click(selector string) {
 	b.t.Helper()
 	b.Await(fmt.Sprintf(`{
@@ -207,7 +211,7 @@ func (b *Browser) Type(selector, text string) {
 	b.Call("Input.insertText", Params{"text": text}, nil)
 }
 
-// Picture writes a PNG of the first screen, or of the whole page.
+// Picture writes a PNG screenshot of the page's first screenful, or of the whole page if whole is set.
 func (b *Browser) Picture(path string, whole bool) {
 	b.t.Helper()
 	b.capture(path, Params{"captureBeyondViewport": whole})

@@ -8,7 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Path returns the program, or leaves the test out. Debian keeps it in a folder that only root has on the PATH.
+// Path returns the path of HAProxy, or skips the test if HAProxy is not installed. It also looks in /usr/sbin, which on Debian is only on
+// root's PATH.
 func Path(t testing.TB) string {
 	t.Helper()
 	path, err := exec.LookPath("haproxy")

@@ -23,7 +23,7 @@ var pom []byte
 
 var versionRE = regexp.MustCompile(`^\d+\.\d+\.\d+$`)
 
-// Repository returns the top folder of the source tree that the working directory is in.
+// Repository returns the root folder of the Lockstep repository that contains the working directory.
 func Repository() (string, error) {
 	wd, err := os.Getwd()
 	if err != nil {
@@ -40,9 +40,9 @@ func Repository() (string, error) {
 	}
 }
 
-// CacheDir is the folder for what is made once per machine: jars, class-data archives, Python environments.
-// It is LOCKSTEP_CACHE when set; else .cache in the repository that the working directory is in; else a folder
-// under the user's cache directory.
+// CacheDir returns the folder for files that are built once per machine, such as jars, class-data archives and Python environments. The
+// folder is LOCKSTEP_CACHE if that variable is set. Otherwise it is .cache in the repository, or, outside a repository, a folder in the
+// user's cache directory.
 func CacheDir() (string, error) {
 	if d := os.Getenv("LOCKSTEP_CACHE"); d != "" {
 		return filepath.Abs(d)
@@ -50,7 +50,7 @@ func CacheDir() (string, error) {
 	if root, err := Repository(); err == nil {
 		cache := filepath.Join(root, ".cache")
 		if resolved, err := filepath.EvalSymlinks(cache); err == nil {
-			cache = resolved // one folder that several clones share has one name: it is part of the class path
+			cache = resolved // clones that share a cache must use the same path, because the path is part of the class path
 		}
 		return cache, nil
 	}
@@ -61,9 +61,9 @@ func CacheDir() (string, error) {
 	return filepath.Join(u, "lockstep"), nil
 }
 
-// Once makes the folder CacheDir()/name by calling build, once per machine: parallel test binaries wait for the one
-// that builds, and a build that failed or was killed is begun anew. key names what the content depends on: another
-// key than the one it was built with means that it is built again.
+// Once calls build to fill the folder CacheDir()/name, once per machine, and returns the folder. Parallel test binaries wait for the binary
+// that is building. A build that failed or was killed is started again from scratch. key describes the inputs of the build: if the folder
+// was built with another key, it is rebuilt.
 func Once(ctx context.Context, name, key string, build func(ctx context.Context, dir string) error) (string, error) {
 	root, err := CacheDir()
 	if err != nil {
@@ -101,7 +101,7 @@ func Once(ctx context.Context, name, key string, build func(ctx context.Context,
 	return dir, nil
 }
 
-// lockFile waits for an exclusive flock on path. The kernel drops it should its holder die.
+// lockFile waits for an exclusive flock on path. The kernel releases the lock if the process dies.
 func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
@@ -110,7 +110,7 @@ func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 	err = await.Poll{Every: 200 * time.Millisecond}.For(ctx, func(context.Context) error {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if err != nil && !errors.Is(err, syscall.EWOULDBLOCK) && !errors.Is(err, syscall.EINTR) {
-			return await.Hopeless(err)
+			return await.Permanent(err)
 		}
 		return err
 	})
@@ -121,8 +121,8 @@ func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 	return func() { _ = f.Close() }, nil
 }
 
-// Libs is the class path of a Kafka version: its jars in a fixed order (the class-data archive depends on it).
-// The jars are fetched through Maven when they aren't in the cache.
+// Libs returns the class path of a Kafka version. The jars are in a fixed order, because the class-data archive depends on the order. Maven
+// fetches the jars if they aren't in the cache.
 func Libs(ctx context.Context, version string) (string, error) {
 	if !versionRE.MatchString(version) {
 		return "", fmt.Errorf("testkafka: Kafka version %q: want three numbers, as 4.3.1", version)
@@ -151,14 +151,14 @@ func MavenJars(ctx context.Context, folder string, file []byte, props ...string)
 	return strings.Join(jars, string(os.PathListSeparator)), nil
 }
 
-// Command returns a child that the context's end kills, and that dies with this process.
+// Command returns a command whose process is killed when ctx ends, or when this process dies.
 func Command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.WaitDelay, cmd.SysProcAttr = 5*time.Second, ChildAttr()
 	return cmd
 }
 
-// Run runs a command in dir and returns an error that holds the end of its output.
+// Run runs a command in dir. If the command fails, the error includes the last lines of its output.
 func Run(ctx context.Context, dir, name string, args ...string) error {
 	cmd := Command(ctx, name, args...)
 	cmd.Dir = dir

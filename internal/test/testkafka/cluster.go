@@ -22,30 +22,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Cluster is a running cluster on 127.0.0.1, KRaft or, of an old version, with ZooKeeper in the controller's place. Its methods may be called from several goroutines.
+// Cluster is a real Kafka cluster that runs on 127.0.0.1 for a test, a benchmark or the demo. It uses KRaft, or ZooKeeper for old Kafka
+// versions. It is safe for concurrent use.
 type Cluster struct {
 	opts  Options
 	dir   string
 	ports *Ports
-	jvm   []string // java's arguments up to the class path, inclusive
+	jvm   []string // the JVM's arguments, up to and including the class path
 
 	mu    sync.Mutex
 	nodes map[int]*node
 }
 
+// node is one JVM process of a test's real Kafka cluster: a broker, a controller or ZooKeeper.
 type node struct {
 	id   int
 	dir  string
 	addr string
-	main string   // the class
-	jvm  []string // java's arguments up to the class path, inclusive
+	main string   // the Java main class
+	jvm  []string // the JVM's arguments, up to and including the class path
 	proc *Process // nil until the first launch
 }
 
 const kafkaMain = "kafka.Kafka"
 
-// Up starts a cluster whose files live under dir and waits until every broker serves. The first call on a machine
-// fetches the jars (minutes). Close ends it; should this process die, the kernel does.
+// Up starts a cluster with its files under dir, and waits until every broker serves requests. The first call on a machine fetches the jars,
+// which takes minutes. Close stops the cluster. If this process dies, the kernel kills the brokers.
 func Up(ctx context.Context, dir string, opts Options) (*Cluster, error) {
 	opts, err := opts.withDefaults()
 	if err != nil {
@@ -55,14 +57,14 @@ func Up(ctx context.Context, dir string, opts Options) (*Cluster, error) {
 		return nil, fmt.Errorf("testkafka: folder %q: Kafka takes a comma in log.dirs for a separator (is there one in the test's name?)",
 			dir)
 	}
-	kit, err := kitFor(ctx, opts.Version, opts.Logf)
+	kit, err := startupFilesFor(ctx, opts.Version, opts.Logf)
 	if err != nil {
 		return nil, err
 	}
 	return up(ctx, dir, opts, kit)
 }
 
-func up(ctx context.Context, dir string, opts Options, k kit) (*Cluster, error) {
+func up(ctx context.Context, dir string, opts Options, k startupFiles) (*Cluster, error) {
 	ports, err := ReservePorts(opts.Brokers + 1)
 	if err != nil {
 		return nil, err
@@ -70,7 +72,7 @@ func up(ctx context.Context, dir string, opts Options, k kit) (*Cluster, error) 
 	c := &Cluster{opts: opts, dir: filepath.Join(dir, opts.Name), ports: ports, nodes: map[int]*node{}}
 	c.jvm = k.jvm(opts)
 	began := time.Now()
-	if err := c.begin(ctx, k); err != nil {
+	if err := c.startNodes(ctx, k); err != nil {
 		err = fmt.Errorf("testkafka: cluster %s: %w\n%s", opts.Name, err, c.LogTail(20))
 		c.Close()
 		return nil, err
@@ -79,9 +81,9 @@ func up(ctx context.Context, dir string, opts Options, k kit) (*Cluster, error) 
 	return c, nil
 }
 
-func (c *Cluster) begin(ctx context.Context, k kit) error {
+func (c *Cluster) startNodes(ctx context.Context, k startupFiles) error {
 	if withZooKeeper(c.opts.Version) {
-		return c.beginZooKeeper(ctx)
+		return c.startWithZooKeeper(ctx)
 	}
 	cluster := randomID()
 	ids := []int{1}
@@ -109,8 +111,9 @@ func (c *Cluster) begin(ctx context.Context, k kit) error {
 	return nil
 }
 
-// prepare writes a node's settings and what StorageTool's format would write, without paying a JVM for it.
-func (c *Cluster) prepare(id, controller int, clusterID string, k kit) error {
+// prepare writes a node's settings, and formats its log folder. It writes the same files as Kafka's StorageTool, which saves starting a
+// JVM.
+func (c *Cluster) prepare(id, controller int, clusterID string, k startupFiles) error {
 	n := &node{id: id, dir: nodeDir(c.dir, id), main: kafkaMain, jvm: c.jvm}
 	logs := c.LogDir(id)
 	if err := os.MkdirAll(logs, 0o755); err != nil {
@@ -188,8 +191,8 @@ func (c *Cluster) launch(id int) error {
 	return nil
 }
 
-// waitServing waits until node id is in its own metadata together with want: then it is unfenced and serves.
-// A controller of its own only has to be alive: the brokers don't register without it.
+// waitServing waits until the Metadata response of node id lists all brokers in want, which includes the node itself. Kafka has then
+// unfenced the broker, so it serves requests. A separate controller needs no check, because the brokers can't register without it.
 func (c *Cluster) waitServing(ctx context.Context, id int, want []int) error {
 	if id == ControllerID {
 		return nil
@@ -208,7 +211,7 @@ func (c *Cluster) waitServing(ctx context.Context, id int, want []int) error {
 	})
 }
 
-// waitStarted waits for a check of a node that is starting.
+// waitStarted polls check until it succeeds. It fails if the starting node dies, or if StartTimeout passes.
 func (c *Cluster) waitStarted(ctx context.Context, id int, check func(context.Context) error) error {
 	proc := c.proc(id)
 	err := await.Poll{Every: 50 * time.Millisecond, Limit: c.opts.StartTimeout}.For(ctx, proc.WhileAlive(check))
@@ -266,13 +269,13 @@ func (c *Cluster) brokerIDs() []int {
 	return ids
 }
 
-// Brokers is the number of brokers.
+// Brokers returns the number of brokers.
 func (c *Cluster) Brokers() int { return c.opts.Brokers }
 
 // Bootstrap lists all brokers' addresses, separated by commas.
 func (c *Cluster) Bootstrap() string { return strings.Join(c.Seeds(), ",") }
 
-// Seeds are all brokers' addresses.
+// Seeds returns the addresses of all brokers.
 func (c *Cluster) Seeds() []string {
 	var out []string
 	for _, id := range c.brokerIDs() {
@@ -281,13 +284,13 @@ func (c *Cluster) Seeds() []string {
 	return out
 }
 
-// Addr is broker id's address. It stays the same over restarts.
+// Addr returns a broker's address, which stays the same across restarts.
 func (c *Cluster) Addr(id int) string { return c.ports.Addr(id % ControllerID) }
 
-// Alive says whether node id's process runs (a paused one does).
+// Alive reports whether the process of node id is running. A paused process counts as running.
 func (c *Cluster) Alive(id int) bool { _, err := c.running(id); return err == nil }
 
-// Done is closed when node id's process, as it runs now, has ended.
+// Done returns a channel that is closed when the current process of node id has ended.
 func (c *Cluster) Done(id int) <-chan struct{} {
 	if p := c.proc(id); p != nil {
 		return p.Done()
@@ -297,7 +300,7 @@ func (c *Cluster) Done(id int) <-chan struct{} {
 	return ended
 }
 
-// Kill sends SIGKILL to node id and waits for its end.
+// Kill sends SIGKILL to node id, and waits until the process has ended.
 func (c *Cluster) Kill(id int) error {
 	p, err := c.running(id)
 	if err != nil {
@@ -306,7 +309,7 @@ func (c *Cluster) Kill(id int) error {
 	return p.Kill()
 }
 
-// Stop ends node id by SIGTERM (a controlled shutdown) and waits for its end.
+// Stop sends SIGTERM to node id for a controlled shutdown, and waits until the process has ended.
 func (c *Cluster) Stop(id int) error {
 	p, err := c.running(id)
 	if err != nil {
@@ -315,13 +318,13 @@ func (c *Cluster) Stop(id int) error {
 	return p.Stop(40 * time.Second)
 }
 
-// Pause stops node id's process as it is (SIGSTOP).
-func (c *Cluster) Pause(id int) error { return c.sig(id, syscall.SIGSTOP) }
+// Pause suspends the process of node id with SIGSTOP.
+func (c *Cluster) Pause(id int) error { return c.signal(id, syscall.SIGSTOP) }
 
-// Continue lets a paused node go on.
-func (c *Cluster) Continue(id int) error { return c.sig(id, syscall.SIGCONT) }
+// Continue resumes a paused node.
+func (c *Cluster) Continue(id int) error { return c.signal(id, syscall.SIGCONT) }
 
-func (c *Cluster) sig(id int, s syscall.Signal) error {
+func (c *Cluster) signal(id int, s syscall.Signal) error {
 	p, err := c.running(id)
 	if err != nil {
 		return err
@@ -329,8 +332,8 @@ func (c *Cluster) sig(id int, s syscall.Signal) error {
 	return p.Signal(s)
 }
 
-// StartBroker starts a node that was killed or stopped, on its old data, and waits until it serves (a killed
-// broker can register again only when its old session is over, 2 s).
+// StartBroker restarts a killed or stopped node with its old data, and waits until the node serves requests. A killed broker can register
+// again only after its old session has expired, which takes 2 s.
 func (c *Cluster) StartBroker(ctx context.Context, id int) error {
 	if c.Alive(id) {
 		return fmt.Errorf("testkafka: node %d of %s already runs", id, c.opts.Name)
@@ -344,7 +347,7 @@ func (c *Cluster) StartBroker(ctx context.Context, id int) error {
 	return nil
 }
 
-// Heal starts every node that isn't running and lets paused ones go on.
+// Heal starts every node that isn't running, and resumes every paused node.
 func (c *Cluster) Heal(ctx context.Context) error {
 	for _, id := range c.nodeIDs() {
 		if c.Alive(id) {
@@ -360,14 +363,14 @@ func (c *Cluster) Heal(ctx context.Context) error {
 	return nil
 }
 
-// nodeIDs are all nodes, the controller first.
+// nodeIDs returns the ids of all nodes, with the controller first.
 func (c *Cluster) nodeIDs() []int {
 	ids := slices.Sorted(maps.Keys(c.nodes))
 	slices.SortStableFunc(ids, func(a, b int) int { return b/ControllerID - a/ControllerID })
 	return ids
 }
 
-// Logs is a node's whole output.
+// Logs returns a node's whole output.
 func (c *Cluster) Logs(id int) string {
 	n, err := c.node(id)
 	if err != nil {
@@ -380,7 +383,7 @@ func (c *Cluster) Logs(id int) string {
 	return string(b)
 }
 
-// LogTail is the last lines of every node's output, without the depths of stack traces.
+// LogTail returns the last lines of every node's output, with stack traces shortened.
 func (c *Cluster) LogTail(lines int) string {
 	var b strings.Builder
 	for _, id := range c.nodeIDs() {
@@ -389,7 +392,7 @@ func (c *Cluster) LogTail(lines int) string {
 	return b.String()
 }
 
-// withoutFrames leaves the first two frames of each stack trace: the rest hides what the lines before it say.
+// withoutFrames keeps only the first two frames of each stack trace, so that long traces don't crowd out the log's messages.
 func withoutFrames(log string) string {
 	var b strings.Builder
 	frames := 0
@@ -407,12 +410,12 @@ func withoutFrames(log string) string {
 	return b.String()
 }
 
-// nodeDir is a node's folder among those of its cluster.
+// nodeDir returns a node's folder inside its cluster's folder.
 func nodeDir(cluster string, id int) string {
 	return filepath.Join(cluster, "node-"+strconv.Itoa(id))
 }
 
-// LogDir is the folder with a broker's partitions.
+// LogDir returns the folder that holds a broker's partitions.
 func (c *Cluster) LogDir(id int) string {
 	root := c.dir
 	if c.opts.LogRoot != "" {
@@ -421,12 +424,13 @@ func (c *Cluster) LogDir(id int) string {
 	return filepath.Join(nodeDir(root, id), "logs")
 }
 
-// PropsFile is the file with a node's settings; it is read when the node starts.
+// PropsFile returns the path of a node's settings file. The node reads the file when it starts.
 func (c *Cluster) PropsFile(id int) string {
 	return filepath.Join(nodeDir(c.dir, id), "server.properties")
 }
 
-// Close kills every node, waits for their end and gives the ports back. The files stay for who made the folder.
+// Close kills every node, waits until the processes have ended, and releases the ports. It doesn't delete the files, because the caller
+// created their folder.
 func (c *Cluster) Close() {
 	for _, id := range c.nodeIDs() {
 		if p := c.proc(id); p != nil {
@@ -451,16 +455,16 @@ func writeProps(path string, p map[string]string) error {
 	return nil
 }
 
-// randomID is a random 16-byte id as Kafka writes them.
+// randomID returns a random 16-byte id in Kafka's encoding.
 func randomID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:])
-	// A leading '-' would be taken for an option by Kafka's tools.
+	// Kafka's tools would parse an id with a leading '-' as an option.
 	b[0] &= 0x7f
 	return base64.RawURLEncoding.EncodeToString(b[:])
 }
 
-// Pid is node id's process id; 0 when it doesn't run.
+// Pid returns the process id of node id, or 0 if the node isn't running.
 func (c *Cluster) Pid(id int) int {
 	p, err := c.running(id)
 	if err != nil {

@@ -16,12 +16,14 @@ import (
 // Realm is the Kerberos realm of a KDC.
 const Realm = "LOCKSTEP.TEST"
 
-// krb5Package is conda-forge's build of MIT Kerberos. Debian's would set up services and /etc/krb5.conf on the machine.
+// krb5Package is conda-forge's build of MIT Kerberos. Debian's package is not used, because it would set up services and /etc/krb5.conf on
+// the machine.
 const krb5Package = "krb5=1.21.3"
 
-// KDC is MIT's key distribution center on 127.0.0.1. Nothing in its settings needs DNS or a file of the machine.
+// KDC is a Kerberos key distribution centre (MIT's) that runs on 127.0.0.1 for tests of Kerberos logins. It depends neither on DNS nor on
+// the machine's Kerberos files.
 type KDC struct {
-	// Config is the krb5.conf of its clients.
+	// Config is the path of the krb5.conf for the KDC's clients.
 	Config string
 
 	t           testing.TB
@@ -97,7 +99,7 @@ func (k *KDC) run(program string, args ...string) {
 	}
 }
 
-// Add creates a principal, with options of kadmin's addprinc, and returns its keytab.
+// Add creates a principal, and returns the path of its keytab. The options are passed to kadmin's addprinc.
 func (k *KDC) Add(principal string, options ...string) (keytab string) {
 	k.t.Helper()
 	k.run("sbin/kadmin.local", append(append([]string{"addprinc", "-randkey"}, options...), principal)...)
@@ -120,8 +122,8 @@ func (k *KDC) Kinit(principal, keytab string) (cache string) {
 	return cache
 }
 
-// Log has a line for each request.
+// Log returns the KDC's log, which has a line for each request.
 func (k *KDC) Log() string {
-	b, _ := os.ReadFile(filepath.Join(k.dir, "kdc.log")) // it doesn't exist at first
+	b, _ := os.ReadFile(filepath.Join(k.dir, "kdc.log")) // the file doesn't exist at first
 	return string(b)
 }

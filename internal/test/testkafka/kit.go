@@ -10,16 +10,17 @@ import (
 	"time"
 )
 
-// kit is what a Kafka version needs besides its jars, made once per machine: the bootstrap checkpoint (it names
-// no cluster, so one serves all) and a class-data archive, which halves the start-up time of every JVM.
-type kit struct {
+// startupFiles holds the files with which tests start brokers of one Kafka version quickly: the jars, KRaft's bootstrap checkpoint and a
+// JVM class-data archive. The files are made once per machine. The checkpoint contains no cluster id, so all clusters can share it. The
+// archive halves the start-up time of every JVM.
+type startupFiles struct {
 	classpath  string
 	archive    string
 	checkpoint []byte
 }
 
-// checkpointFile is where a version keeps the checkpoint among a controller's logs. Kafka 4.4 has made it the first
-// snapshot of the metadata log.
+// checkpointFile returns the path of KRaft's bootstrap checkpoint within a controller's log folder. Since Kafka 4.4, the checkpoint is the
+// first snapshot of the metadata log.
 func checkpointFile(version string) string {
 	if major, minor := versionOf(version); major > 4 || (major == 4 && minor >= 4) {
 		return "__cluster_metadata-0/00000000000000000000-0000000000.checkpoint"
@@ -27,32 +28,32 @@ func checkpointFile(version string) string {
 	return "bootstrap.checkpoint"
 }
 
-func kitFor(ctx context.Context, version string, logf func(string, ...any)) (kit, error) {
+func startupFilesFor(ctx context.Context, version string, logf func(string, ...any)) (startupFiles, error) {
 	cp, err := Libs(ctx, version)
 	if err != nil {
-		return kit{}, err
+		return startupFiles{}, err
 	}
 	if withZooKeeper(version) {
-		return kit{classpath: cp}, nil
+		return startupFiles{classpath: cp}, nil
 	}
 	dir, err := Once(ctx, "kit-"+version, cp, func(ctx context.Context, dir string) error {
 		logf("kafka %s: preparing start-up files, once per machine", version)
-		return makeKit(ctx, dir, version, cp)
+		return makeStartupFiles(ctx, dir, version, cp)
 	})
 	if err != nil {
-		return kit{}, err
+		return startupFiles{}, err
 	}
 	b, err := os.ReadFile(filepath.Join(dir, "bootstrap.checkpoint"))
 	if err != nil {
-		return kit{}, fmt.Errorf("testkafka: %w", err)
+		return startupFiles{}, fmt.Errorf("testkafka: %w", err)
 	}
-	return kit{classpath: cp, archive: filepath.Join(dir, "app.jsa"), checkpoint: b}, nil
+	return startupFiles{classpath: cp, archive: filepath.Join(dir, "app.jsa"), checkpoint: b}, nil
 }
 
-// Java is the argument list for a JVM with Kafka's jars (and extra class path entries behind them), made to start
-// fast, with its temporary files in tmp; the main class follows.
+// Java returns the arguments for a JVM that starts fast and has Kafka's jars on its class path, followed by the entries in extra. The JVM
+// keeps its temporary files in tmp. The caller must append the main class.
 func Java(ctx context.Context, version, tmp string, extra ...string) ([]string, error) {
-	k, err := kitFor(ctx, version, func(string, ...any) {})
+	k, err := startupFilesFor(ctx, version, func(string, ...any) {})
 	if err != nil {
 		return nil, err
 	}
@@ -60,14 +61,14 @@ func Java(ctx context.Context, version, tmp string, extra ...string) ([]string, 
 	if err != nil {
 		return nil, err
 	}
-	// The archive serves any class path that begins with its own.
+	// The class-data archive stays valid when entries are appended to its class path.
 	for _, e := range extra {
 		k.classpath += string(os.PathListSeparator) + e
 	}
 	return append([]string{temp}, k.jvm(Options{Heap: "300m", LogLevel: "warn", Version: version})...), nil
 }
 
-func (k kit) jvm(o Options) []string {
+func (k startupFiles) jvm(o Options) []string {
 	a := []string{
 		"-Xmx" + o.Heap, "-Xms32m", "-Xss512k", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto",
 		"-XX:-UsePerfData", "-XX:ReservedCodeCacheSize=48m",
@@ -75,7 +76,7 @@ func (k kit) jvm(o Options) []string {
 		"-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS",
 	}
 	if withZooKeeper(o.Version) {
-		a = append(a, "-Dzookeeper.sasl.client=false", "-Dzookeeper.jmx.log4j.disable=true") // there is no log4j
+		a = append(a, "-Dzookeeper.sasl.client=false", "-Dzookeeper.jmx.log4j.disable=true") // log4j is not on the class path
 	}
 	if k.archive != "" {
 		a = append(a, "-XX:SharedArchiveFile="+k.archive, "-Xlog:cds=off", "-Xlog:cds+dynamic=off", "-Xlog:class+path=off")
@@ -87,10 +88,10 @@ func (k kit) jvm(o Options) []string {
 	return append(a, "-cp", k.classpath)
 }
 
-// makeKit formats a throw-away folder for the checkpoint, then runs a throw-away broker that writes the archive
-// at its exit. A JVM that can't make an archive costs time later, no more.
-func makeKit(ctx context.Context, dir, version, cp string) error {
-	k := kit{classpath: cp}
+// makeStartupFiles formats a temporary folder to get the bootstrap checkpoint. It then runs a temporary broker, which writes the class-data
+// archive when it exits. It is no error if the JVM can't write an archive: brokers then only start more slowly.
+func makeStartupFiles(ctx context.Context, dir, version, cp string) error {
+	k := startupFiles{classpath: cp}
 	tmp := filepath.Join(dir, "tmp")
 	defer func() { _ = os.RemoveAll(tmp) }()
 	opts, err := Options{Name: "kit", Version: version}.withDefaults()

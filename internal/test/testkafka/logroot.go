@@ -8,27 +8,27 @@ import (
 	"syscall"
 )
 
-// LogRootEnv names a folder for brokers' logs, instead of one that LogRoot finds.
+// LogRootEnv is the environment variable that overrides the folder which LogRoot chooses for brokers' logs.
 const LogRootEnv = "LOCKSTEP_LOG_ROOT"
 
-// memoryFolder is in memory on Linux.
+// memoryFolder is a folder that Linux keeps in memory.
 const memoryFolder = "/dev/shm"
 
-// spare is the memory that brokers' logs have to leave to everything else.
-const spare = 6 << 30
+// memoryReserve is how much memory must remain free when brokers' logs are kept in memory.
+const memoryReserve = 6 << 30
 
-// LogRoot makes a scratch folder (see Scratch) for brokers' logs, in memory where need bytes and some more are free
-// there, else in the folder for temporary files. where says which, for people.
+// LogRoot creates a scratch folder (see [Scratch]) for brokers' logs. The folder is in memory if need bytes and a reserve are free there,
+// and otherwise in the folder for temporary files. The result where describes the choice, for display.
 //
-// It is not the disk that is tested or measured here, and it can be most of what is seen: the first entry in each of a
-// partition's index files is a page fault of the broker (it maps them) that ext4 was seen to take 5 to 15 ms for, in the
-// thread that handles requests; a topic of 1,000 partitions has 2,000 of them. In memory they take microseconds.
+// Memory is preferred because the disk is not under test, but can dominate the timings. A broker maps its index files into memory, so the
+// first entry in each index file causes a page fault in the thread that handles requests. On ext4, each such fault was measured at 5 to 15
+// ms, and a topic of 1,000 partitions has 2,000 index files. In memory, these faults take microseconds.
 func LogRoot(name string, need uint64) (dir, where string, remove func(), err error) {
 	if root := os.Getenv(LogRootEnv); root != "" {
 		dir, remove, err = scratchIn(root, name)
 		return dir, fmt.Sprintf("%s (%s)", root, LogRootEnv), remove, err
 	}
-	if inMemory(memoryFolder) && min(FreeIn(memoryFolder), available()) >= need+spare {
+	if inMemory(memoryFolder) && min(FreeIn(memoryFolder), availableMemory()) >= need+memoryReserve {
 		dir, remove, err = scratchIn(memoryFolder, name)
 		if err == nil {
 			return dir, memoryFolder + ", in memory", remove, nil
@@ -38,7 +38,7 @@ func LogRoot(name string, need uint64) (dir, where string, remove func(), err er
 	return dir, os.TempDir() + ", the folder for temporary files", remove, err
 }
 
-// FreeIn is how many bytes a folder's file system has room for; 0: not known.
+// FreeIn returns the free bytes in a folder's file system, or 0 if they are unknown.
 func FreeIn(dir string) uint64 {
 	var fs syscall.Statfs_t
 	if syscall.Statfs(dir, &fs) != nil {
@@ -47,8 +47,9 @@ func FreeIn(dir string) uint64 {
 	return fs.Bavail * uint64(fs.Bsize)
 }
 
-// available is how much memory can be had on this machine, and in its container; 0: not known.
-func available() uint64 {
+// availableMemory returns how much memory is available on this machine, within the container's limit. It returns 0 if the amount is
+// unknown.
+func availableMemory() uint64 {
 	b, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
 		return 0
@@ -66,7 +67,7 @@ func available() uint64 {
 	} {
 		limit, err := readNumber(c.limit)
 		if err != nil {
-			continue // no such limit, or "max"
+			continue // the limit doesn't exist, or is "max"
 		}
 		used, err := readNumber(c.used)
 		if err != nil {

@@ -2,7 +2,7 @@ package testkafka
 
 import "syscall"
 
-// inMemory says whether a folder is in memory.
+// inMemory reports whether a folder is on a tmpfs.
 func inMemory(dir string) bool {
 	const tmpfs = 0x01021994 // TMPFS_MAGIC
 	var fs syscall.Statfs_t

@@ -12,16 +12,19 @@ import (
 	"syscall"
 )
 
-// Ports are handed out in blocks below the ephemeral range: inside it some connection's local port (also one in
-// TIME_WAIT) now and then has the port that a broker wants. A block is owned by whoever holds its lock file's
-// flock, so parallel test binaries never meet; the kernel frees it when its owner dies.
+// Ports are reserved in blocks below the ephemeral range. Inside that range, an outgoing connection (even one in TIME_WAIT) sometimes
+// occupies the port that a broker needs.
+//
+// A block belongs to the process that holds the flock on the block's lock file, so parallel test binaries never use the same ports. The
+// kernel releases the lock when the process dies.
 const (
 	portBlock = 16
 	portFirst = 20000
 	portLast  = 32000
 )
 
-// Ports is a block of consecutive TCP ports on 127.0.0.1 that no other test process uses.
+// Ports is a reserved block of consecutive TCP ports on 127.0.0.1, on which a test's servers can listen. No other test process uses the
+// block.
 type Ports struct {
 	// First is the lowest port of the block.
 	First int
@@ -29,7 +32,7 @@ type Ports struct {
 	once  sync.Once
 }
 
-// ReservePorts takes a block of n ≤ 16 consecutive ports until Release (or the end of this process).
+// ReservePorts reserves a block of n ≤ 16 consecutive ports, until Release is called or this process ends.
 func ReservePorts(n int) (*Ports, error) {
 	if n < 1 || n > portBlock {
 		return nil, fmt.Errorf("testkafka: %d ports: between 1 and %d can be reserved", n, portBlock)
@@ -47,7 +50,7 @@ func ReservePorts(n int) (*Ports, error) {
 		first = 10000
 	}
 	blocks := (last - first) / portBlock
-	// Different processes begin at different places, so that two seldom try the same block.
+	// The search begins at a block that depends on the process id, so that two processes seldom try the same block.
 	for i := range blocks {
 		base := first + (os.Getpid()*7+i)%blocks*portBlock
 		f, err := os.OpenFile(filepath.Join(dir, strconv.Itoa(base)), os.O_CREATE|os.O_RDWR, 0o644)
@@ -66,10 +69,10 @@ func ReservePorts(n int) (*Ports, error) {
 	return nil, errors.New("testkafka: no free block of ports below the ephemeral range; are old test brokers still running?")
 }
 
-// Release gives the block back. It may be called more than once.
+// Release frees the block. It may be called more than once.
 func (p *Ports) Release() { p.once.Do(func() { _ = p.lock.Close() }) }
 
-// Addr is 127.0.0.1 with the i-th port of the block.
+// Addr returns the address of the block's i-th port on 127.0.0.1.
 func (p *Ports) Addr(i int) string { return "127.0.0.1:" + strconv.Itoa(p.First+i) }
 
 func allFree(base, n int) bool {
@@ -81,7 +84,7 @@ func allFree(base, n int) bool {
 	return true
 }
 
-// portFree says whether a listener can have the port now.
+// portFree reports whether it is possible to listen on the port now.
 func portFree(port int) bool {
 	l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
 	if err != nil {
@@ -90,7 +93,7 @@ func portFree(port int) bool {
 	return l.Close() == nil
 }
 
-// ephemeralLow is the lowest port that the kernel gives to outgoing connections; 0 where it can't be read.
+// ephemeralLow returns the lowest port that the kernel gives to outgoing connections, or 0 if that setting can't be read.
 func ephemeralLow() int {
 	b, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range")
 	if err != nil {

@@ -14,18 +14,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
-// Process is a child that dies with this process. Its owner goroutine is bound to the OS thread that forked it:
-// the kernel sends the parent-death signal when that *thread* ends, so the thread has to live as long as the child.
+// Process is a child process of a test, such as a broker, that the kernel kills when the test's process dies.
+//
+// The goroutine that starts the child stays locked to its OS thread until the child ends. The reason is that the kernel sends the
+// parent-death signal when the thread that forked the child ends, even if the parent process lives on.
 type Process struct {
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the child was reaped
-	err  error         // of Wait; read after done
+	done chan struct{} // closed when the child has been reaped
+	err  error         // the result of Wait; read it only after done is closed
 }
 
-// Done is closed when the child has ended; Err then is what it ended with (nil: exit code 0).
+// Done returns a channel that is closed when the child has ended.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Err is nil before the child's end.
+// Err returns the error with which the child has ended. It returns nil while the child is running, and after exit code 0.
 func (p *Process) Err() error {
 	if p.Alive() {
 		return nil
@@ -60,10 +62,10 @@ func StartProcess(cmd *exec.Cmd, logPath string) (*Process, error) {
 	return p, nil
 }
 
-// Pid is the child's process id.
+// Pid returns the child's process id.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Alive says whether the child runs.
+// Alive reports whether the child is still running.
 func (p *Process) Alive() bool {
 	select {
 	case <-p.done:
@@ -73,19 +75,19 @@ func (p *Process) Alive() bool {
 	}
 }
 
-// WhileAlive makes a check hopeless once the child has ended.
+// WhileAlive wraps a check for [await.Poll.For], so that a failed check is not retried once the child has ended.
 func (p *Process) WhileAlive(check func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		err := check(ctx)
 		if err != nil && !p.Alive() {
-			return await.Hopeless(errors.Join(err, fmt.Errorf("%s has ended: see its log", filepath.Base(p.cmd.Path)), p.err))
+			return await.Permanent(errors.Join(err, fmt.Errorf("%s has ended: see its log", filepath.Base(p.cmd.Path)), p.err))
 		}
 		return err
 	}
 }
 
-// Signal sends s; a process that is gone is no error. os.Process knows whether the child was reaped, so a pid that
-// was given to another program meanwhile is never hit.
+// Signal sends s to the child. It is no error if the child has already ended. os.Process tracks whether the child was reaped, so the signal
+// never reaches another program that has reused the pid.
 func (p *Process) Signal(s os.Signal) error {
 	if err := p.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("testkafka: signal pid %d: %w", p.Pid(), err)
@@ -93,7 +95,7 @@ func (p *Process) Signal(s os.Signal) error {
 	return nil
 }
 
-// Kill ends the child at once (SIGKILL reaches a stopped process too) and waits until it is gone.
+// Kill sends SIGKILL, and waits until the child has ended. It also works on a suspended process.
 func (p *Process) Kill() error {
 	if err := p.Signal(syscall.SIGKILL); err != nil {
 		return err
@@ -102,7 +104,7 @@ func (p *Process) Kill() error {
 	return nil
 }
 
-// Stop asks the child to end; one that doesn't in time is killed, and that is an error.
+// Stop sends SIGTERM, and waits until the child has ended. If the child doesn't end within timeout, Stop kills it and returns an error.
 func (p *Process) Stop(timeout time.Duration) error {
 	if err := p.Signal(syscall.SIGTERM); err != nil {
 		return err

@@ -4,6 +4,6 @@ package testkafka
 
 import "syscall"
 
-// ChildAttr: without Linux' parent-death signal, children stay in this process group, so that what ends the group
-// (a terminal, a CI runner) ends them too.
+// ChildAttr returns attributes that leave a child in this process's group. Only Linux has a parent-death signal. On other systems, the
+// children end when a terminal or a CI runner ends the group.
 func ChildAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{} }

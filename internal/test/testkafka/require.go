@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// Require declares that a test needs Java, and perhaps further programs. A build tag decides a test's tier, and a plain
-// `go test ./...` must start no broker. So a test that gets here without such a tag fails, and is not skipped unseen.
+// Require declares that a test needs Java, and possibly further programs. A plain `go test ./...` must start no broker, so such a test must
+// have the build tag of one of the slower test tiers. Without such a tag, Require fails the test, because a skip could go unnoticed.
 func Require(t testing.TB, programs ...string) {
 	t.Helper()
 	if !tagged {
@@ -20,7 +20,7 @@ func Require(t testing.TB, programs ...string) {
 	RequirePrograms(t, append([]string{"java", "javac", "mvn"}, programs...)...)
 }
 
-// RequirePrograms leaves a test out on a machine that lacks one of the programs. With CI=true the test fails instead.
+// RequirePrograms skips the test if one of the programs is not installed. With CI=true, the test fails instead.
 func RequirePrograms(t testing.TB, programs ...string) {
 	t.Helper()
 	var lacking []string
@@ -34,30 +34,30 @@ func RequirePrograms(t testing.TB, programs ...string) {
 	}
 	tier := "tests"
 	if slices.ContainsFunc(lacking, func(p string) bool { return slices.Contains([]string{"chromium", "python3", "node", "npm"}, p) }) {
-		tier = "stories" // make test runs none of these
+		tier = "stories" // no test of `make test` needs these programs
 	}
-	lacks(t, strings.Join(lacking, ", ")+". On Debian or Ubuntu, run: sudo .ci/install-tools "+tier)
+	skipOrFail(t, strings.Join(lacking, ", ")+". On Debian or Ubuntu, run: sudo .ci/install-tools "+tier)
 }
 
-// RequireCommit is like RequirePrograms, for a commit of the repository's history.
+// RequireCommit is like RequirePrograms, but requires that the clone contains a certain commit.
 func RequireCommit(t testing.TB, commit string) {
 	t.Helper()
 	if exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
-		lacks(t, "commit "+commit+", which only a clone with its history has. In a shallow clone, run: git fetch --unshallow")
+		skipOrFail(t, "commit "+commit+", which only a clone with its history has. In a shallow clone, run: git fetch --unshallow")
 	}
 }
 
-func lacks(t testing.TB, needs string) {
+func skipOrFail(t testing.TB, needs string) {
 	t.Helper()
 	if os.Getenv("CI") == "true" {
 		t.Fatalf("NOT TESTED: %s needs %s", t.Name(), needs)
 	}
-	LeaveOut(t, needs)
+	Skip(t, needs)
 }
 
-// LeaveOut skips a test, and says what it needs. It does so on stderr and in the file that LOCKSTEP_SKIPPED names, which
-// make prints at its end.
-func LeaveOut(t testing.TB, needs string) {
+// Skip skips a test, and reports what the test needs. The message goes to stderr, and to the file that LOCKSTEP_SKIPPED names. make prints
+// that file when it finishes.
+func Skip(t testing.TB, needs string) {
 	t.Helper()
 	msg := fmt.Sprintf("NOT TESTED: %s needs %s", t.Name(), needs)
 	fmt.Fprintln(os.Stderr, "\n*** "+msg+"\n")

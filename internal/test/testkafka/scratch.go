@@ -8,22 +8,22 @@ import (
 	"syscall"
 )
 
-// scratchLock is the file in a scratch folder whose flock its process holds.
+// scratchLock is the name of the lock file in a scratch folder. The process that uses the folder holds a flock on this file.
 const scratchLock = ".in-use"
 
-// Scratch makes a temporary folder, name-RANDOM, and removes those of the same name that processes have left that were
-// killed. remove deletes it.
+// Scratch creates a temporary folder called name-RANDOM, and returns a function that deletes it. It also removes the folders with the same
+// name that killed processes have left behind.
 func Scratch(name string) (dir string, remove func(), err error) {
 	return scratchIn(os.TempDir(), name)
 }
 
 func scratchIn(root, name string) (dir string, remove func(), err error) {
-	sweep(root, name)
+	removeStale(root, name)
 	dir, err = os.MkdirTemp(root, name+"-")
 	if err != nil {
 		return "", nil, fmt.Errorf("testkafka: scratch folder: %w", err)
 	}
-	// Locked before it has its name: a lock file that nobody holds is always a dead process's.
+	// The file is locked before it is renamed to scratchLock. So an unlocked file of that name always belongs to a dead process.
 	lock, err := os.CreateTemp(dir, scratchLock)
 	if err == nil {
 		err = syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
@@ -40,8 +40,8 @@ func scratchIn(root, name string) (dir string, remove func(), err error) {
 	return dir, func() { _, _ = os.RemoveAll(dir), lock.Close() }, nil
 }
 
-// sweep removes the scratch folders of a name whose process is gone.
-func sweep(root, name string) {
+// removeStale removes the scratch folders with the given name whose process has died.
+func removeStale(root, name string) {
 	locks, err := filepath.Glob(filepath.Join(root, name+"-*", scratchLock))
 	if err != nil {
 		return
@@ -49,7 +49,7 @@ func sweep(root, name string) {
 	for _, path := range locks {
 		f, err := os.OpenFile(path, os.O_RDWR, 0)
 		if err != nil {
-			continue // another user's, or gone
+			continue // the folder belongs to another user, or has been removed
 		}
 		if syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil {
 			_ = os.RemoveAll(filepath.Dir(path))
@@ -58,8 +58,8 @@ func sweep(root, name string) {
 	}
 }
 
-// JVMTemp is the flag that makes dir, which it creates, a JVM's temporary folder. Kafka's jars unpack native libraries
-// there, and a JVM that is killed leaves them behind.
+// JVMTemp creates dir, and returns the flag that makes dir a JVM's temporary folder. A JVM needs its own folder because Kafka's jars unpack
+// native libraries there, and a killed JVM doesn't delete them.
 func JVMTemp(dir string) (string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", fmt.Errorf("testkafka: folder for a JVM's temporary files: %w", err)

@@ -2,5 +2,5 @@
 
 package testkafka
 
-// tagged says that the build has the tag of a tier whose tests may need Java.
+// tagged is true if the build has the tag of a test tier whose tests may need Java.
 const tagged = true

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// logsOfTest is how many bytes of logs a test's clusters make, at most.
-const logsOfTest = 2 << 30
+// maxLogBytes is the most that the partition logs of one test's clusters are expected to take.
+const maxLogBytes = 2 << 30
 
-// Start starts a cluster that ends with the test. When the test fails the brokers' last log lines are printed.
+// Start starts a cluster that is closed when the test ends. If the test fails, the brokers' last log lines are printed.
 func Start(t testing.TB, opts Options) *Cluster {
 	t.Helper()
 	Require(t)
@@ -20,7 +20,7 @@ func Start(t testing.TB, opts Options) *Cluster {
 		opts.Logf = t.Logf
 	}
 	if opts.LogRoot == "" {
-		dir, _, remove, err := LogRoot("testkafka-logs", logsOfTest)
+		dir, _, remove, err := LogRoot("testkafka-logs", maxLogBytes)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -44,8 +44,8 @@ func logOnFailure(t testing.TB, c *Cluster) {
 	}
 }
 
-// Pair is a source and a destination cluster that the tests of one package share. They start when the first test
-// asks for them, so a run without real-Kafka tests starts none.
+// Pair is a source and a destination Kafka cluster that all tests of one package share. Each cluster starts when the first test needs it,
+// so a run without tests against real Kafka starts no cluster.
 //
 //	var kafka = testkafka.Pair{}
 //	func TestMain(m *testing.M) { os.Exit(kafka.Main(m)) }
@@ -61,7 +61,7 @@ type Pair struct {
 	err      error
 }
 
-// Main runs the package's tests and ends the clusters. Its result is for os.Exit.
+// Main runs the package's tests, closes the clusters, and returns the exit code for os.Exit.
 func (p *Pair) Main(m *testing.M) int {
 	code := m.Run()
 	p.mu.Lock()
@@ -77,13 +77,13 @@ func (p *Pair) Main(m *testing.M) int {
 	return code
 }
 
-// Source is the shared source cluster, every node of it running.
+// Source returns the shared source cluster, after making sure that all its nodes are running.
 func (p *Pair) Source(t testing.TB) *Cluster {
 	t.Helper()
 	return p.get(t, &p.src, p.SourceOptions, "source")
 }
 
-// Destination is the shared destination cluster, every node of it running.
+// Destination returns the shared destination cluster, after making sure that all its nodes are running.
 func (p *Pair) Destination(t testing.TB) *Cluster {
 	t.Helper()
 	return p.get(t, &p.dst, p.DestinationOptions, "destination")
@@ -95,7 +95,7 @@ func (p *Pair) folders() error {
 		return err
 	}
 	p.dir, p.remove = dir, append(p.remove, remove)
-	logs, _, remove, err := LogRoot("testkafka-logs", logsOfTest)
+	logs, _, remove, err := LogRoot("testkafka-logs", maxLogBytes)
 	if err != nil {
 		return err
 	}
@@ -115,11 +115,11 @@ func (p *Pair) get(t testing.TB, at **Cluster, opts Options, name string) *Clust
 		opts.Name = name
 		opts.Logf = func(f string, a ...any) { fmt.Fprintf(os.Stderr, f+"\n", a...) }
 		if p.dir == "" {
-			p.err = p.folders() // they outlive the test
+			p.err = p.folders() // the folders outlive the test
 		}
 		opts.LogRoot = p.logs
 		if p.err == nil {
-			// Not the test's context: the cluster outlives the test.
+			// The cluster outlives the test, so it can't use the test's context.
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 			defer cancel()
 			*at, p.err = Up(ctx, p.dir, opts)

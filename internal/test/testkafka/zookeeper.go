@@ -15,7 +15,8 @@ import (
 //go:embed pom-zookeeper.xml
 var pomZooKeeper []byte
 
-// withZooKeeper says whether clusters of a version run with ZooKeeper here: those from before KRaft could be relied on.
+// withZooKeeper reports whether this package runs a Kafka version with ZooKeeper. It does so for versions before 3.3, in which KRaft was
+// not yet reliable.
 func withZooKeeper(version string) bool {
 	major, minor := versionOf(version)
 	return major < 3 || (major == 3 && minor < 3)
@@ -30,7 +31,7 @@ func versionOf(version string) (major, minor int) {
 	return major, minor
 }
 
-// jarSource is the Maven file for a version and its properties.
+// jarSource returns the pom and the Maven properties that fetch the jars of a Kafka version.
 func jarSource(version string) (file []byte, props []string) {
 	if !withZooKeeper(version) {
 		return pom, []string{"-Dkv=" + version}
@@ -46,7 +47,7 @@ func jarSource(version string) (file []byte, props []string) {
 	return pomZooKeeper, []string{"-Dkv=" + version, "-Dsv=" + scala, "-Dzv=" + zk}
 }
 
-// zooKeeperProps are what a broker needs there instead of a controller quorum.
+// zooKeeperProps returns the settings of a broker that uses ZooKeeper instead of a controller quorum.
 func (c *Cluster) zooKeeperProps(id int, logs string) map[string]string {
 	p := commonProps()
 	maps.DeleteFunc(p, func(k, _ string) bool {
@@ -57,13 +58,14 @@ func (c *Cluster) zooKeeperProps(id int, logs string) map[string]string {
 		"broker.id": strconv.Itoa(id), "log.dirs": logs,
 		"zookeeper.connect": c.ports.Addr(0), "zookeeper.session.timeout.ms": "2000", "zookeeper.connection.timeout.ms": "30000",
 		"default.replication.factor": rf, "offsets.topic.replication.factor": rf, "transaction.state.log.replication.factor": rf,
-		// Well above the session's time: so it is the controller that shrinks an ISR, which is one leader epoch, always.
+		// This time is well above the session timeout. So it is always the controller that shrinks an ISR, which raises the leader epoch by
+		// exactly one.
 		"replica.lag.time.max.ms": "10000",
 	})
 	return p
 }
 
-// prepareZooKeeper writes the settings of the node that stands in the controller's place.
+// prepareZooKeeper writes the settings of the ZooKeeper node, which has the node id ControllerID.
 func (c *Cluster) prepareZooKeeper() error {
 	n := &node{
 		id:   ControllerID,
@@ -83,8 +85,8 @@ func (c *Cluster) prepareZooKeeper() error {
 	})
 }
 
-// beginZooKeeper starts ZooKeeper, then broker 1 (so that it is the controller), then the others.
-func (c *Cluster) beginZooKeeper(ctx context.Context) error {
+// startWithZooKeeper starts ZooKeeper, then broker 1, and then the other brokers. Broker 1 starts first so that it becomes the controller.
+func (c *Cluster) startWithZooKeeper(ctx context.Context) error {
 	if err := c.prepareZooKeeper(); err != nil {
 		return err
 	}
@@ -135,7 +137,7 @@ func (c *Cluster) beginZooKeeper(ctx context.Context) error {
 	return nil
 }
 
-// waitPort waits until a node listens.
+// waitPort waits until a node accepts connections.
 func (c *Cluster) waitPort(ctx context.Context, id int) error {
 	return c.waitStarted(ctx, id, func(ctx context.Context) error {
 		nc, err := new(net.Dialer).DialContext(ctx, "tcp", c.nodes[id].addr)
@@ -146,8 +148,8 @@ func (c *Cluster) waitPort(ctx context.Context, id int) error {
 	})
 }
 
-// Upgrade ends a broker in order and starts it again, on its data, as another version that runs in the same mode.
-// The cluster's Props have to hold inter.broker.protocol.version while brokers of two versions run.
+// Upgrade shuts a broker down cleanly, and restarts it on the same data with another Kafka version. Both versions must use KRaft, or both
+// ZooKeeper. While brokers of two versions run, the cluster's Props must set inter.broker.protocol.version.
 func (c *Cluster) Upgrade(ctx context.Context, id int, version string) error {
 	if withZooKeeper(version) != withZooKeeper(c.opts.Version) {
 		return fmt.Errorf("testkafka: from %s to %s: that is no change in place", c.opts.Version, version)
@@ -156,7 +158,7 @@ func (c *Cluster) Upgrade(ctx context.Context, id int, version string) error {
 	if err != nil {
 		return err
 	}
-	k, err := kitFor(ctx, version, c.opts.Logf)
+	k, err := startupFilesFor(ctx, version, c.opts.Logf)
 	if err != nil {
 		return err
 	}

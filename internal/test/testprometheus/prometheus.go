@@ -1,4 +1,5 @@
-// Package testprometheus runs the files in deploy with Prometheus' own programs. Only tests use it.
+// Package testprometheus tests the alerts, the dashboard and the scrape configuration in the folder deploy with a real Prometheus. Only
+// tests use it.
 package testprometheus
 
 import (
@@ -35,15 +36,15 @@ func file(t testing.TB, name string) string {
 	return string(b)
 }
 
-// Prometheus is a running Prometheus.
+// Prometheus is a real Prometheus server that a test runs to check Lockstep's alerts and dashboard.
 type Prometheus struct {
 	t     testing.TB
 	url   string
 	began time.Time
 }
 
-// Start runs Prometheus with the files in deploy until the test ends. Time runs faster for it: no rule waits before it
-// fires, and every limit of 10 s or more becomes 5 s. The rules' own tests cover the real times.
+// Start runs Prometheus with the files in the folder deploy until the test ends. It shortens the alerts' times: no rule waits before it
+// fires, and every threshold of 10 s or more becomes 5 s. The rules' own tests cover the real times.
 func Start(t testing.TB, target string) *Prometheus {
 	t.Helper()
 	testkafka.RequirePrograms(t, "prometheus")
@@ -82,18 +83,18 @@ func (p *Prometheus) get(path string, query url.Values, data any) error {
 		return err
 	}
 	defer resp.Body.Close()
-	answer := struct {
+	body := struct {
 		Error string
 		Data  any
 	}{Data: data}
-	if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil || answer.Error == "" {
+	if err := json.NewDecoder(resp.Body).Decode(&body); err != nil || body.Error == "" {
 		return err
 	}
-	return fmt.Errorf("%s: %s", query.Get("query"), answer.Error)
+	return fmt.Errorf("%s: %s", query.Get("query"), body.Error)
 }
 
-// Firing returns the summaries of the alerts that fire, by the alerts' names without "Lockstep". It fails the test if a
-// rule or a template has an error.
+// Firing returns the summaries of the firing alerts, keyed by the alert's name without the prefix "Lockstep". It fails the test if a rule
+// or a template has an error.
 func (p *Prometheus) Firing() map[string]string {
 	p.t.Helper()
 	var data struct {
@@ -117,8 +118,8 @@ func (p *Prometheus) Firing() map[string]string {
 	return out
 }
 
-// Dashboard runs the dashboard's queries, with its variables filled in, and returns the values by panel. A tile gets the
-// present values, and a chart the latest value of each series since the start.
+// Dashboard runs the dashboard's queries with sample values for its variables, and returns the results by panel. For a tile, it returns the
+// current values. For a chart, it returns the latest value of each series since Prometheus started.
 func (p *Prometheus) Dashboard() map[string][]string {
 	p.t.Helper()
 	var d struct {
@@ -144,7 +145,7 @@ func (p *Prometheus) Dashboard() map[string][]string {
 	return out
 }
 
-// Query returns the present values of an expression.
+// Query returns the current values of a PromQL expression.
 func (p *Prometheus) Query(expr string) (values []string) {
 	p.t.Helper()
 	var data struct{ Result []struct{ Value [2]any } }

@@ -11,9 +11,8 @@ import (
 
 var tagsType = reflect.TypeFor[kmsg.Tags]()
 
-// Fill fills every field of a kmsg message (a pointer to one) with random
-// content: arrays and strings that are empty, null where the message has a null,
-// or not; and with tags unknown tagged fields in every struct that can have them.
+// Fill sets every field of the kmsg message that m points to, to a random value. Arrays and strings are sometimes empty, and sometimes null
+// where the message allows null. If tags is true, Fill also adds unknown tagged fields to the structs that can have them.
 func Fill(rnd *rand.Rand, m any, tags bool) {
 	fillValue(rnd, reflect.ValueOf(m).Elem(), "", tags)
 }
@@ -65,7 +64,7 @@ func fillValue(rnd *rand.Rand, v reflect.Value, name string, tags bool) {
 			return
 		}
 		n := rnd.IntN(5) - 1
-		if n < 0 { // null, or empty where the message has no null
+		if n < 0 { // null, or empty if the field is not nullable
 			v.SetZero()
 			return
 		}
@@ -99,7 +98,7 @@ func fillValue(rnd *rand.Rand, v reflect.Value, name string, tags bool) {
 	}
 }
 
-// Bytes are 1 to limit random bytes.
+// Bytes returns between 1 and limit random bytes.
 func Bytes(rnd *rand.Rand, limit int) []byte {
 	b := make([]byte, 1+rnd.IntN(limit))
 	for i := range b {

@@ -36,7 +36,7 @@ func TestRightsAreEnough(t *testing.T) {
 	src, dst := authorizing(t)
 	k, err := content.Get("transactions")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, "rights"))
+	require.NoError(t, k.Create(ctx, src, "rights"))
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), "other", 1, nil))
 	var offsets kadm.Offsets
 	offsets.AddOffset("rights", 0, 3, -1)

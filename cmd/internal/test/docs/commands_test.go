@@ -361,7 +361,7 @@ func (w *workshop) serve(t *testing.T, args []string) {
 	unready := await.Poll{Every: 50 * time.Millisecond}.For(ctx, func(ctx context.Context) error {
 		code, body := get(ctx, "http://"+w.admin+"/readyz")
 		if code != http.StatusOK && len(ended) > 0 {
-			return await.Hopeless(errors.Join(errors.New("ended before it was ready"), <-ended))
+			return await.Permanent(errors.Join(errors.New("ended before it was ready"), <-ended))
 		}
 		return await.Unless(code == http.StatusOK, "not ready: %d %s", code, body)
 	})

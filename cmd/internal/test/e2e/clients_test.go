@@ -47,7 +47,7 @@ func atCoordinator[T any](ctx context.Context, t *testing.T, request func() (T, 
 	require.NoError(t, await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(context.Context) (err error) {
 		answer, err = request()
 		if err != nil && !errors.Is(err, kerr.CoordinatorNotAvailable) {
-			return await.Hopeless(err)
+			return await.Permanent(err)
 		}
 		return err
 	}))

@@ -47,7 +47,7 @@ func (l *Lockstep) waitEnds(ctx context.Context, topic string, partitions int32,
 	began := time.Now()
 	defer func() { l.t.Logf("%s caught up after %.1fs", topic, time.Since(began).Seconds()) }()
 	for p := range partitions {
-		want, err := oracle.LiveEnd(ctx, l.setup.Source.Bootstrap(), topic, p)
+		want, err := oracle.VisibleEnd(ctx, l.setup.Source.Bootstrap(), topic, p)
 		if err != nil {
 			l.t.Fatal(err)
 		}
@@ -115,7 +115,7 @@ func (l *Lockstep) waitEnd(ctx context.Context, topic string, partition int32, w
 			// The copy's end offset includes markers after the last record only from the next checkpoint in the ledger on.
 			return nil
 		case got.Offset > most && !beyond:
-			return await.Hopeless(fmt.Errorf("end of %s-%d: the proxy says %d, the source %d", topic, partition, got.Offset, most))
+			return await.Permanent(fmt.Errorf("end of %s-%d: the proxy says %d, the source %d", topic, partition, got.Offset, most))
 		default:
 			return fmt.Errorf("end of %s-%d is %d, the source's %d", topic, partition, got.Offset, want)
 		}

@@ -73,7 +73,7 @@ func TestE6SupportSwitchedOn(t *testing.T) {
 	read := func(l *e2e.Lockstep, want int64) []oracle.Rec {
 		t.Helper()
 		until(ctx, t, fmt.Sprintf("%s at %d", uleTopic, want), func() bool {
-			end, err := oracle.LiveEnd(ctx, l.Bootstrap(), uleTopic, 0)
+			end, err := oracle.VisibleEnd(ctx, l.Bootstrap(), uleTopic, 0)
 			return err == nil && end == want
 		})
 		recs, err := oracle.Dump(ctx, l.Bootstrap(), uleTopic, 0, oracle.ReadCommitted)

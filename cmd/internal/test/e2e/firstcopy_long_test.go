@@ -170,7 +170,7 @@ func (c *lifeCase) holdsToALimit() {
 		c.statusSays("the mirror is at its limit")
 		c.write(c.src, "live", 0, "more")
 		c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("live"), 0)
-		end, err := oracle.LiveEnd(c.ctx, c.b.Bootstrap(), c.topic(name), 0)
+		end, err := oracle.VisibleEnd(c.ctx, c.b.Bootstrap(), c.topic(name), 0)
 		require.NoError(c.t, err)
 		require.Less(c.t, end, int64(batches))
 	}

@@ -39,7 +39,7 @@ func TestTopicsFollowTheSource(t *testing.T) {
 	for name, kind := range map[string]string{"follow-times": "timestamps", "follow-large": "large", "follow-trim": "log-start"} {
 		k, err := content.Get(kind)
 		require.NoError(t, err)
-		require.NoError(t, k.Fill(ctx, src, name))
+		require.NoError(t, k.Create(ctx, src, name))
 	}
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "follow-grow", 3, nil))
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "follow-zeros", 1, nil))

@@ -58,7 +58,7 @@ func TestGroupsFollow(t *testing.T) {
 	const topic = "followed"
 	k, err := content.Get("log-start")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, topic))
+	require.NoError(t, k.Create(ctx, src, topic))
 	l := e2e.Start(t, &binary, e2e.Setup{
 		Source: src, Destination: dst, Include: []string{topic},
 		Mirror: []string{"groups:", "  interval: 1s", "  exclude: [followed-not]"},
@@ -313,7 +313,7 @@ func TestGroupsAndBrokers(t *testing.T) {
 	const topic = "brokers"
 	k, err := content.Get("log-start")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, topic))
+	require.NoError(t, k.Create(ctx, src, topic))
 	commitOffset(ctx, t, src.Bootstrap(), "b", topic, 30, -1)
 	commitOffset(ctx, t, src.Bootstrap(), "b848", topic, 30, -1)
 	l := e2e.Start(t, &binary, e2e.Setup{

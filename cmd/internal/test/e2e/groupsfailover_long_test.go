@@ -302,7 +302,7 @@ func (s *groupSite) outputFirst() {
 
 	s.relay.OnRequest(func(key int16, _ []byte) bool { return key != int16(kmsg.Fetch) })
 	defer s.relay.OnRequest(nil)
-	s.relay.Cut()
+	s.relay.Disconnect()
 	process(20)
 	for _, l := range fleet {
 		l.WaitGroup(s.ctx, in, group, "output_behind", 10)

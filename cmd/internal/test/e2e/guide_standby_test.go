@@ -54,7 +54,7 @@ func TestStandbyRunbook(t *testing.T) {
 	p1.say(line("lockstep switch --to standby --check --try-logins")+" --max-pause 60s", `(?m)^Ready to switch: yes, to cluster standby\.`)
 	p1.once(line("lockstep ledger export --output ledger.json"), "Exported the ledger")
 
-	c.link.Cut()
+	c.link.Stall()
 	put(c.ctx, t, c.address(), "audit", 1, "stranded")
 	w.writes()
 	c.lose(primary)

@@ -159,7 +159,7 @@ func TestSourceGone(t *testing.T) {
 	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), sharedDestination(t)
 	k, err := content.Get("codecs")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, "gone"))
+	require.NoError(t, k.Create(ctx, src, "gone"))
 	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"gone"}})
 	l.WaitCaughtUp(ctx, "gone", 1)
 	want := l.CompareRaw(ctx, "gone", 0)

@@ -50,7 +50,7 @@ func TestLostLedger(t *testing.T) {
 	}
 	kind, err := content.Get("compacted")
 	require.NoError(t, err)
-	require.NoError(t, kind.Fill(ctx, src, compacted))
+	require.NoError(t, kind.Create(ctx, src, compacted))
 	require.NoError(t, content.CreateTopic(ctx, dst.Bootstrap(), ordinary, 1, nil))
 	appendNumbers(ctx, t, dst.Bootstrap(), ordinary, 0, 3)
 	l := e2e.Start(t, &binary, e2e.Setup{
@@ -113,7 +113,7 @@ func TestLostLedger(t *testing.T) {
 	same := func(topics ...string) {
 		t.Helper()
 		for _, topic := range topics {
-			soon(topic+" is served", func() bool { _, err := oracle.LiveEnd(ctx, proxy, topic, 0); return err == nil })
+			soon(topic+" is served", func() bool { _, err := oracle.VisibleEnd(ctx, proxy, topic, 0); return err == nil })
 			require.Empty(t, oracle.Diff(shown[topic], recordsAt(ctx, t, proxy, topic)), topic)
 		}
 	}

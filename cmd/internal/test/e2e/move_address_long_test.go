@@ -60,7 +60,7 @@ func (m *movingAddress) point(to string) {
 
 // fail loses the answers to what clients send until written says that some of it has arrived, and then closes the ports.
 func (m *movingAddress) fail(written func() bool) {
-	m.way.LoseAnswers(true)
+	m.way.DropResponses(true)
 	time.Sleep(500 * time.Millisecond) // answers from before reach their clients
 	require.Eventually(m.t, written, time.Minute, 50*time.Millisecond)
 	m.close()

@@ -142,7 +142,7 @@ func (ms movers) run(t *testing.T, bootstrap string) (finish func()) {
 	wg.Go(func() {
 		var err error
 		for err == nil && backoff.Sleep(t.Context(), 20*time.Millisecond) {
-			err = drivers.Listen(func(line string) error {
+			err = drivers.ReadEvents(func(line string) error {
 				words := strings.SplitN(strings.TrimSpace(line), " ", 4)
 				if len(words) < 4 || byName[words[0]] == nil {
 					return fmt.Errorf("a driver said %q", line)
@@ -158,7 +158,7 @@ func (ms movers) run(t *testing.T, bootstrap string) (finish func()) {
 		}
 	})
 	return func() {
-		require.NoError(t, drivers.Tell("rest"))
+		require.NoError(t, drivers.Send("rest"))
 		for m := range ms.producers {
 			m.await(t, "it does not finish", func() bool { return m.ended })
 		}

@@ -100,7 +100,7 @@ func (ms movers) topics() (topics []string) {
 func (ms movers) unanswered(ctx context.Context, at string) func() bool {
 	return func() bool {
 		for m := range ms.producers {
-			if end, err := oracle.LiveEnd(ctx, at, m.topic, 0); m.role == "idempotent" && (err != nil || end <= int64(len(m.seen()))) {
+			if end, err := oracle.VisibleEnd(ctx, at, m.topic, 0); m.role == "idempotent" && (err != nil || end <= int64(len(m.seen()))) {
 				return false
 			}
 		}

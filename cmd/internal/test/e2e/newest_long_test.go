@@ -40,7 +40,7 @@ func TestNewestKafka(t *testing.T) {
 		for _, name := range []string{"codecs", "transactions", "compacted"} {
 			k, err := content.Get(name)
 			require.NoError(t, err)
-			require.NoError(t, k.Fill(ctx, c, prefix+name))
+			require.NoError(t, k.Create(ctx, c, prefix+name))
 		}
 	}
 	same := func(follower *testkafka.Cluster, topics []string) {

@@ -33,7 +33,7 @@ func fromOldSource(ctx context.Context, t *testing.T, src, dst *testkafka.Cluste
 	for _, name := range kinds {
 		k, err := content.Get(name)
 		require.NoError(t, err)
-		require.NoError(t, k.Fill(ctx, src, "old-"+name))
+		require.NoError(t, k.Create(ctx, src, "old-"+name))
 	}
 	commitOffset(ctx, t, src.Bootstrap(), "old-group", "old-codecs", 3, 0)
 	l := e2e.Start(t, &binary, e2e.Setup{

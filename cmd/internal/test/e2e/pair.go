@@ -192,12 +192,12 @@ func (l *Lockstep) WaitState(ctx context.Context, topic string, partitions int, 
 // addresses one by one, and returns the records.
 func (l *Lockstep) RequireSame(ctx context.Context, follower, leader, topic string, partition int32) []oracle.Rec {
 	l.t.Helper()
-	end, err := oracle.LiveEnd(ctx, leader, topic, partition)
+	end, err := oracle.VisibleEnd(ctx, leader, topic, partition)
 	if err != nil {
 		l.t.Fatalf("end of %s-%d: %v\n%s", topic, partition, err, l.LogTail(40))
 	}
 	l.must(await.Poll{Every: 100 * time.Millisecond, Limit: waitLimit}.For(ctx, func(ctx context.Context) error {
-		if got, err := oracle.LiveEnd(ctx, follower, topic, partition); err != nil || got != end {
+		if got, err := oracle.VisibleEnd(ctx, follower, topic, partition); err != nil || got != end {
 			return errors.Join(fmt.Errorf("end of %s-%d: %d, want %d", topic, partition, got, end), err)
 		}
 		return nil

@@ -67,7 +67,7 @@ func (s *standbyWithPipelines) fallBehind(other *place) {
 	other.machines[0].await("lockstep status --check")
 	other.machines[0].run(`lockstep pause --regex 'out\..*'`)
 	backoff.Sleep(s.ctx, 4*time.Second)
-	s.link.Cut()
+	s.link.Stall()
 	backoff.Sleep(s.ctx, 2*time.Second)
 }
 
@@ -112,7 +112,7 @@ func (s *standbyWithPipelines) cutLink() pipelineFates {
 		s.fallBehind(s.standby)
 		s.claim(s.standby)
 		backoff.Sleep(s.ctx, 5*time.Second)
-		s.link.Mend()
+		s.link.Resume()
 		s.agree(s.standby)
 	})
 }

@@ -205,7 +205,7 @@ func (s *pipelines) checkProtocols() {
 // gates lets the pipelines write the records that they have polled, or makes them wait before that. Kafka Streams has no gate.
 func (s *pipelines) gates(open bool) {
 	for _, l := range s.drivers {
-		require.NoError(s.t, s.steady.Gates(l.Name, open))
+		require.NoError(s.t, s.steady.SetProceed(l.Name, open))
 	}
 }
 
@@ -292,7 +292,7 @@ func (s *pipelines) ending(p pipeline, since time.Time) string {
 		return "it has died"
 	}
 	for n := range 2 {
-		for _, e := range s.steady.Said(s.member(p, n)) {
+		for _, e := range s.steady.Events(s.member(p, n)) {
 			if e.What == "ERROR" && e.At.After(since) {
 				return e.Text
 			}

@@ -28,7 +28,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 	k, err := content.Get("epochs")
 	require.NoError(t, err)
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"live-.*"}})
-	require.NoError(t, k.Fill(ctx, src, "live-epochs"))
+	require.NoError(t, k.Create(ctx, src, "live-epochs"))
 	l.WaitCaughtUp(ctx, "live-epochs", 1)
 	want := l.CompareAll(ctx, "live-epochs")
 
@@ -118,7 +118,7 @@ func TestPositionsAndGroups(t *testing.T) {
 	const topic = "positions"
 	k, err := content.Get("log-start")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, topic))
+	require.NoError(t, k.Create(ctx, src, topic))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{topic}})
 	l.WaitCaughtUp(ctx, topic, 1)
 	l.Switch(ctx, "--to", e2e.Standby)
@@ -182,7 +182,7 @@ func TestListOffsets(t *testing.T) {
 	for _, name := range kinds {
 		k, err := content.Get(name)
 		require.NoError(t, err)
-		require.NoError(t, k.Fill(ctx, src, "offsets-"+name))
+		require.NoError(t, k.Create(ctx, src, "offsets-"+name))
 	}
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"offsets-.*"}})
 	for _, name := range kinds {

@@ -25,7 +25,7 @@ func TestWritesRefusedOnMirrorTopics(t *testing.T) {
 	ctx := withTimeout(t, 3*time.Minute)
 	k, err := content.Get("values")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, "refused"))
+	require.NoError(t, k.Create(ctx, src, "refused"))
 	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"refused"}})
 	l.WaitCaughtUp(ctx, "refused", 1)
 
@@ -67,7 +67,7 @@ func TestForeignWritesAreHidden(t *testing.T) {
 	ctx := withTimeout(t, 3*time.Minute)
 	k, err := content.Get("codecs")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, "foreign"))
+	require.NoError(t, k.Create(ctx, src, "foreign"))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"foreign"}})
 	l.WaitCaughtUp(ctx, "foreign", 1)
 	for range 3 {
@@ -89,7 +89,7 @@ func TestOpenTransaction(t *testing.T) {
 	ctx := withTimeout(t, 3*time.Minute)
 	require.NoError(t, content.CreateTopic(ctx, src.Bootstrap(), "open-txn", 1, nil))
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"open-txn"}})
-	f := &content.Filler{Cluster: src, Topic: "open-txn"}
+	f := &content.Writer{Cluster: src, Topic: "open-txn"}
 	for _, commit := range []bool{true, false, true} {
 		_, err := clients.JavaProduce(ctx, src.Bootstrap(), "open-txn", 0, 2, "value=before")
 		require.NoError(t, err)

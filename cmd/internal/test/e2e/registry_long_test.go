@@ -96,7 +96,7 @@ func (r *registry) knows(ctx context.Context, ids ...int) {
 func TestKarapace(t *testing.T) {
 	testkafka.Require(t)
 	if os.Getenv("LOCKSTEP_KARAPACE") == "" {
-		testkafka.LeaveOut(t, "Karapace, which no package registry has. Run `pip install git+https://github.com/Aiven-Open/karapace@6.2.0` "+
+		testkafka.Skip(t, "Karapace, which no package registry has. Run `pip install git+https://github.com/Aiven-Open/karapace@6.2.0` "+
 			"in a virtual environment, and put the path of its python into LOCKSTEP_KARAPACE")
 	}
 	begin := func(t *testing.T, topic string, front bool) (ctx context.Context, l *e2e.Lockstep, active, standby *registry) {

@@ -71,7 +71,7 @@ func TestShareGroupsFollow(t *testing.T) {
 	const topic = "dealt"
 	k, err := content.Get("log-start")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, topic))
+	require.NoError(t, k.Create(ctx, src, topic))
 	l := e2e.Start(t, &binary, e2e.Setup{
 		Source: src, Destination: dst, Include: []string{topic},
 		Mirror: []string{"groups:", "  interval: 1s", "  exclude: [dealt-not]"},

@@ -178,8 +178,8 @@ func (b *business) audit() {
 func TestSitesLocalClientsStayLocal(t *testing.T) {
 	b := newBusiness(t)
 	local := func(p *place) {
-		b.link.Cut()
-		defer b.link.Mend()
+		b.link.Stall()
+		defer b.link.Resume()
 		cl := b.client(p, kgo.TransactionalID("at-"+p.name))
 		require.NoError(t, cl.BeginTransaction())
 		b.writeWith(cl, p)
@@ -260,7 +260,7 @@ func (b *business) loseTwice(lost *place) {
 
 func TestSitesTheLinkIsCut(t *testing.T) {
 	b := newBusiness(t)
-	b.link.Cut()
+	b.link.Stall()
 	b.write(b.primary)
 	report := b.failOver(b.standby)
 	require.Regexp(t, "(?s)primary-1.*primary-2", report, "it names the fronts that may still serve the primary")
@@ -274,7 +274,7 @@ func TestSitesTheLinkIsCut(t *testing.T) {
 	require.Subset(t, b.read(b.primary), stranded)
 
 	began := time.Now()
-	b.link.Mend()
+	b.link.Resume()
 	b.agree(b.standby)
 	t.Logf("The fronts agreed %s after the link was mended.", time.Since(began).Round(100*time.Millisecond))
 	require.NotContains(t, b.read(b.primary), stranded[0])

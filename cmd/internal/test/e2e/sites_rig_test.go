@@ -112,7 +112,7 @@ func newCountryWith(t *testing.T, b *e2e.Binary, first, second string, secure bo
 		_, err := (&relay.Relay{Via: c.dial, Carry: carryResets}).Listen(t, c.host+port, c.host+port)
 		require.NoError(t, err)
 	}
-	t.Cleanup(c.link.Mend)
+	t.Cleanup(c.link.Resume)
 	for _, topic := range []string{"orders", "audit"} {
 		require.NoError(t, content.CreateTopic(c.ctx, c.sites[0].kafka.Bootstrap(), topic, 1, kept()))
 	}
@@ -224,7 +224,7 @@ func (p *place) startInstance(i int, serve string) {
 
 // lose takes a site's power away. The link goes first, so the other site hears no connection end.
 func (c *country) lose(p *place) {
-	c.link.Cut()
+	c.link.Stall()
 	for _, process := range []*testkafka.Process{p.haproxy, p.instances[0], p.instances[1]} {
 		require.NoError(c, process.Kill())
 	}
@@ -233,7 +233,7 @@ func (c *country) lose(p *place) {
 
 // restore brings the link and the broker of a lost site back.
 func (c *country) restore(p *place) {
-	c.link.Mend()
+	c.link.Resume()
 	require.NoError(c, p.kafka.StartBroker(c.ctx, 1))
 }
 

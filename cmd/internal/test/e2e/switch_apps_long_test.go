@@ -78,7 +78,7 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	assert.Zero(t, tallies["streams"])
 	assert.Zero(t, tallies["flink"])
 	assert.Zero(t, tallies["connect"])
-	sunk, err := s.apps["connect"].Sunk()
+	sunk, err := s.apps["connect"].SinkLines()
 	require.NoError(t, err)
 	assert.ElementsMatch(t, sunk[:len(outputs["connect"])], outputs["connect"])
 	for _, p := range s.running {

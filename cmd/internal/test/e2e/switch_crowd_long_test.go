@@ -102,15 +102,15 @@ func TestCrowdW11FromABareSource(t *testing.T) {
 	s.begin(ctx)
 
 	s.l.WaitSwitchable(ctx)
-	s.Mark()
+	s.BeginMove()
 	out, code := s.l.TrySwitch(ctx, "--max-pause", "50ms", "--force", "--json")
 	var report switchover.Report
 	require.NoError(t, json.Unmarshal([]byte(out), &report))
 	require.Equal(t, switchover.GivenUp, report.Outcome)
 	require.NotZero(t, code)
-	require.NoError(t, s.Progress(ctx))
+	require.NoError(t, s.AwaitProgress(ctx))
 
-	require.NoError(t, s.Rest(ctx))
+	require.NoError(t, s.Pause(ctx))
 	s.move(ctx)
 	s.joined(ctx, s.setup.Destination) // so the consumers have seen the destination's higher epochs
 	s.move(ctx, "--back")

@@ -55,7 +55,7 @@ func newCrowdSite(
 		Partitions: crowdPartitions,
 		Tick:       400 * time.Millisecond,
 		Burst:      2,
-		Patience:   2 * time.Minute,
+		WaitLimit:  2 * time.Minute,
 	}
 	for _, change := range changes {
 		change(&o)
@@ -89,19 +89,19 @@ func (s *crowdSite) begin(ctx context.Context) {
 // worksAt waits until every client works. The groups' commits prove which cluster they use, and that they are members.
 func (s *crowdSite) worksAt(ctx context.Context, c *testkafka.Cluster) {
 	s.t.Helper()
-	require.NoError(s.t, s.Progress(ctx))
-	require.NoError(s.t, s.Committed(ctx, c.Bootstrap()))
+	require.NoError(s.t, s.AwaitProgress(ctx))
+	require.NoError(s.t, s.AwaitCommits(ctx, c.Bootstrap()))
 }
 
 func (s *crowdSite) move(ctx context.Context, flags ...string) {
 	s.t.Helper()
-	s.Mark()
+	s.BeginMove()
 	s.l.Switch(ctx, flags...)
 }
 
-func (s *crowdSite) verdict(ctx context.Context) crowd.Verdict {
+func (s *crowdSite) verdict(ctx context.Context) crowd.Result {
 	s.t.Helper()
-	v, err := s.Judge(ctx, s.l.Front())
+	v, err := s.Verify(ctx, s.l.Front())
 	require.NoError(s.t, err)
 	for i, m := range v.Moves {
 		s.t.Logf("move %d: %v\n%v\n%v", i+1, m, m.Producers, m.Consumers)
@@ -127,7 +127,7 @@ func (s *crowdSite) thereAndBack(ctx context.Context, roundTrips int) {
 		if s.closes {
 			s.worksAt(ctx, at)
 		} else {
-			require.NoError(s.t, s.Progress(ctx))
+			require.NoError(s.t, s.AwaitProgress(ctx))
 		}
 	}
 	s.begin(ctx)

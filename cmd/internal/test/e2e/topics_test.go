@@ -21,7 +21,7 @@ func TestEveryKindOfTopic(t *testing.T) {
 	src, dst := sharedSource(t), destination(t, 1)
 	ctx := withTimeout(t, 8*time.Minute)
 	for _, k := range content.Kinds() {
-		require.NoError(t, k.Fill(ctx, src, "kinds-"+k.Name))
+		require.NoError(t, k.Create(ctx, src, "kinds-"+k.Name))
 	}
 	l := e2e.Start(t, &binary, e2e.Setup{Source: src, Destination: dst, Include: []string{"kinds-.*"}})
 	var topics []string

@@ -85,7 +85,7 @@ func values(ctx context.Context, t *testing.T, bootstrap, topic string, iso orac
 func waitEnd(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic string, partition int32, want int64) {
 	t.Helper()
 	err := await.Poll{Every: 100 * time.Millisecond, Limit: 30 * time.Second}.For(ctx, func(ctx context.Context) error {
-		last, err := oracle.LiveEnd(ctx, l.CopyAddr(), topic, partition)
+		last, err := oracle.VisibleEnd(ctx, l.CopyAddr(), topic, partition)
 		if err != nil {
 			return err
 		}

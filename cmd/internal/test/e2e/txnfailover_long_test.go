@@ -37,7 +37,7 @@ func TestTransactionsOverFailover(t *testing.T) {
 	}
 	k, err := content.Get("transactions")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, src, mixed))
+	require.NoError(t, k.Create(ctx, src, mixed))
 	writeIdempotent(ctx, t, src.Bootstrap(), ids, "s", 20)
 
 	l := e2e.Start(t, &binary, e2e.Setup{Ahead: true, Source: src, Destination: dst, Include: []string{"txn-.*"}})

@@ -216,7 +216,7 @@ func TestTransactionsAtAFailover(t *testing.T) {
 
 	failOver(e2e.Standby, a, b, func() {
 		link.OnRequest(func(int16, []byte) bool { return false })
-		link.Cut()
+		link.Disconnect()
 	})
 	require.Len(t, readCommitted(ctx, t, l.Front(), hanging), bulk, "T3")
 	link.OnRequest(nil)

@@ -90,6 +90,6 @@ mirrors: [{name: dc1, topics: {include: [%s]}, metadata_refresh: 1s}]
 		Front:       true,
 	})
 	release.Launch()
-	_, err := oracle.LiveEnd(withTimeout(t, 10*time.Second), release.Front(), topic, 0)
+	_, err := oracle.VisibleEnd(withTimeout(t, 10*time.Second), release.Front(), topic, 0)
 	require.Error(t, err)
 }

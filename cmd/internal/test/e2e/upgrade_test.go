@@ -246,7 +246,7 @@ func (u *upgrade) ledgerMoves(ctx context.Context) {
 	want := log(ctx, t, u.today.Bootstrap(), upStopped)
 	u.today.Verb(ctx, nil, "ledger", "move")
 	until(ctx, t, "the instance has the new ledger", func() bool {
-		_, err := oracle.LiveEnd(ctx, u.today.Bootstrap(), upStopped, 0)
+		_, err := oracle.VisibleEnd(ctx, u.today.Bootstrap(), upStopped, 0)
 		return err == nil
 	})
 	require.Equal(t, want, log(ctx, t, u.today.Bootstrap(), upStopped))

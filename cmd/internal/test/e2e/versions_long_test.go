@@ -60,7 +60,7 @@ func saved(ctx context.Context, t *testing.T, c *testkafka.Cluster, topics ...st
 func TestSourceChangesItsVersion(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
 	src, way, addr := relayed(t, "source")
-	way.MaxFetch(11)
+	way.SetMaxFetch(11)
 	dst := destination(t, 1)
 	const topic, empty = "versions", "versions-empty"
 	for _, x := range []string{topic, empty} {
@@ -101,7 +101,7 @@ func TestSourceChangesItsVersion(t *testing.T) {
 		require.EqualValues(t, 11, v)
 	}
 
-	way.MaxFetch(16)
+	way.SetMaxFetch(16)
 	put(ctx, t, src.Bootstrap(), topic, 6, "d")
 	for i := range int64(7) {
 		put(ctx, t, src.Bootstrap(), empty, i, "first")
@@ -122,7 +122,7 @@ func TestSourceChangesItsVersion(t *testing.T) {
 		require.EqualValues(t, 16, v)
 	}
 
-	way.MaxFetch(11)
+	way.SetMaxFetch(11)
 	restore = saved(ctx, t, src, topic, empty)
 	for _, x := range []string{topic, empty} {
 		put(ctx, t, src.Bootstrap(), x, 8, "g")

@@ -20,7 +20,7 @@ func (l *Lockstep) whileAlive(check func(context.Context) error) func(context.Co
 	return func(ctx context.Context) error {
 		err := check(ctx)
 		if err != nil && !p.Alive() {
-			return await.Hopeless(errors.Join(err, errors.New("lockstep has ended"), p.Err()))
+			return await.Permanent(errors.Join(err, errors.New("lockstep has ended"), p.Err()))
 		}
 		return err
 	}

@@ -203,14 +203,14 @@ func (c *streamsApp) keepsUp() {
 	require.NoError(c, await.Poll{Every: 170 * time.Millisecond, Limit: 2 * time.Minute}.For(c.ctx, func(context.Context) error {
 		text, err := os.ReadFile(c.log)
 		if err != nil || !c.process.Alive() || strings.Contains(string(text), "streams DIED") {
-			return await.Hopeless(errors.Join(errors.New("the application has ended"), err))
+			return await.Permanent(errors.Join(errors.New("the application has ended"), err))
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		inputs := c.inputs()
 		t := foreign.TallyOf(inputs, c.read)
 		if len(t.Repeated)+len(t.Wrong) > 0 {
-			return await.Hopeless(fmt.Errorf("the output is not exact: %+v", t))
+			return await.Permanent(fmt.Errorf("the output is not exact: %+v", t))
 		}
 		return await.Unless(len(inputs) >= wanted && (len(t.Missing) == 0 || t.Missing[0] > wanted), "inputs lack their output: %v",
 			t.Missing)

@@ -35,7 +35,7 @@ func TestEveryOffset(t *testing.T) {
 	for _, k := range content.Kinds() {
 		if !k.Restarts {
 			topics = append(topics, "kind-"+k.Name)
-			require.NoError(t, k.Fill(ctx, kafka.Source(t), "kind-"+k.Name))
+			require.NoError(t, k.Create(ctx, kafka.Source(t), "kind-"+k.Name))
 		}
 	}
 	s.migrateAsBefore(ctx, topics...)

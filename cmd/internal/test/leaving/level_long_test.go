@@ -255,7 +255,7 @@ func TestMigrationEndsWithoutLockstep(t *testing.T) {
 	writers[txn] = append(writers[txn], s.startProducer(ctx, front, txn, 100_001, 200*time.Millisecond, true))
 	s.awaitProgress(ctx, last(writers, plain), last(writers, txn))
 	flows(front, all...)
-	sunk, err := apps["connect"].Sunk()
+	sunk, err := apps["connect"].SinkLines()
 	require.NoError(t, err)
 	// Connect's sink writes at least once, so the switch's rebalance may have repeated records.
 	repeated := foreign.TallyOf(handledValues(txn, writers[txn]...), sunk).Repeated

@@ -156,7 +156,7 @@ func (c *cast) topics() map[string]int {
 
 // said returns an actor's events of some kinds from a time on.
 func (c *cast) said(p part, since time.Time, kinds ...string) (events []foreign.Event) {
-	for _, e := range c.steady.Said(p.Actor) {
+	for _, e := range c.steady.Events(p.Actor) {
 		if !e.At.Before(since) && slices.Contains(kinds, e.What) {
 			events = append(events, e)
 		}
@@ -229,7 +229,7 @@ func closeGates(ctx context.Context, casts ...*cast) {
 		closed := time.Now()
 		for _, p := range casts[0].all() {
 			if (p.Library == feederLibrary) == feeders {
-				require.NoError(casts[0].t, casts[0].steady.Gates(p.Library, false))
+				require.NoError(casts[0].t, casts[0].steady.SetProceed(p.Library, false))
 			}
 		}
 		for _, c := range casts {
@@ -250,7 +250,7 @@ func closeGates(ctx context.Context, casts ...*cast) {
 // openGates also opens those of other casts.
 func (c *cast) openGates() {
 	for _, p := range c.all() {
-		require.NoError(c.t, c.steady.Gates(p.Library, true))
+		require.NoError(c.t, c.steady.SetProceed(p.Library, true))
 	}
 }
 
@@ -344,7 +344,7 @@ func (c *cast) fate(p part, s story) (f fate) {
 		}
 	}
 	owed, has := map[int]bool{}, map[int]int{}
-	events := c.steady.Said(p.Actor)
+	events := c.steady.Events(p.Actor)
 	for i, e := range events {
 		switch {
 		case e.What == "FAILED" && p.Role == foreign.Transformer && events[i-1].What == "FAILED": // of the same transaction
@@ -426,7 +426,7 @@ func (f fate) String() string {
 func (c *cast) keepEvents() {
 	var text strings.Builder
 	for _, p := range c.all() {
-		for _, e := range c.steady.Said(p.Actor) {
+		for _, e := range c.steady.Events(p.Actor) {
 			fmt.Fprintln(&text, e.At.Format("15:04:05.000"), p.Name, e.What, e.Number, e.Text)
 		}
 	}

@@ -76,7 +76,7 @@ func matrix(t *testing.T, s setup) {
 		topic := s.name + "-mirrored-" + kind
 		k, err := content.Get(kind)
 		require.NoError(t, err)
-		require.NoError(t, k.Fill(ctx, src, topic))
+		require.NoError(t, k.Create(ctx, src, topic))
 		recs[topic], err = oracle.Dump(ctx, src.Bootstrap(), topic, 0, oracle.ReadCommitted)
 		require.NoError(t, err)
 		batches, err := oracle.Batches(ctx, src.Bootstrap(), topic, 0)

@@ -234,7 +234,7 @@ func (s *side) welcome(during context.Context, done *sync.WaitGroup) {
 	s.safe, s.answers = len(s.said(s.feeder, time.Time{}, "ACKED")), map[string]int{}
 	var parts []part
 	for _, l := range foreign.SteadyClients() {
-		parts = append(parts, s.part(l, foreign.Reader, "new", "new consumer"), s.part(l, foreign.Asker, "", "latest offset"))
+		parts = append(parts, s.part(l, foreign.Reader, "new", "new consumer"), s.part(l, foreign.OffsetLister, "", "latest offset"))
 	}
 	done.Go(func() {
 		backoff.Sleep(during, 2*time.Second)

@@ -140,7 +140,7 @@ func (a *audience) settle(ctx context.Context) {
 	require.NoError(a.t, await.Poll{Every: time.Second, Limit: 3 * time.Minute}.For(ctx, func(context.Context) error {
 		for _, g := range a.groups {
 			for _, m := range g.members {
-				said := a.steady.Said(m)
+				said := a.steady.Events(m)
 				last := said[max(len(said)-calmRecords/2, 0):]
 				if len(last) < calmRecords/2 || slices.ContainsFunc(last, func(e foreign.Event) bool { return e.What != "GOT" || e.Number <= from }) {
 					return fmt.Errorf("%s has not settled: %v", m.Name, last)
@@ -189,7 +189,7 @@ func (a *audience) through(ctx context.Context, title string, f func()) (all []h
 		var h harm
 		got, last := map[int]int{}, int(a.written.Load())
 		for _, m := range g.members {
-			said := a.steady.Said(m)
+			said := a.steady.Events(m)
 			last = min(last, said[len(said)-1].Number)
 			for _, e := range said {
 				if e.What == "GOT" {

@@ -64,7 +64,7 @@ func TestFranzSuite(t *testing.T) {
 	}
 	require.NoError(t, w.Flush())
 	require.NotZero(t, direct.Count("PASS"))
-	require.Empty(t, through.Worse(direct), "tests that pass at the brokers alone")
+	require.Empty(t, through.Regressions(direct), "tests that pass at the brokers alone")
 }
 
 func env(name, def string) string {

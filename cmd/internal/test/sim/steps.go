@@ -195,7 +195,7 @@ func (r *run) restart(_ context.Context, s plot.Step) error {
 }
 
 func (r *run) breakLink(_ context.Context, s plot.Step) error {
-	link := simnet.Link{Cut: true}
+	link := simnet.Link{Down: true}
 	if s.Verb == "slow" {
 		link = simnet.Link{Delay: millis(s.Number(2))}
 	}
@@ -211,13 +211,13 @@ func (r *run) breakLink(_ context.Context, s plot.Step) error {
 
 // disconnectSites cuts the link between the sites in both directions.
 func (r *run) disconnectSites() {
-	r.w.Net.SetLink(oldSite, newSite, simnet.Link{Cut: true})
-	r.w.Net.SetLink(newSite, oldSite, simnet.Link{Cut: true})
+	r.w.Net.SetLink(oldSite, newSite, simnet.Link{Down: true})
+	r.w.Net.SetLink(newSite, oldSite, simnet.Link{Down: true})
 }
 
 // mend ends all faults, and brings a lost site back.
 func (r *run) mend(context.Context, plot.Step) (err error) {
-	r.w.Net.Mend()
+	r.w.Net.ResetLinks()
 	r.disturbances.mend()
 	if r.Has("far") {
 		r.w.Net.SetLink(oldSite, newSite, simnet.Link{Delay: 10 * time.Millisecond})

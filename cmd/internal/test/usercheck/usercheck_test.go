@@ -160,7 +160,7 @@ func TestADeadClusterHoldsNoneOfManyUsersUp(t *testing.T) {
 		names[i] = fmt.Sprint("user", i)
 	}
 	inWorld(t, names, func(w *world.World, r *rig, _ [2]*world.Cluster) {
-		w.Net.SetLink("new", "old", simnet.Link{Cut: true})
+		w.Net.SetLink("new", "old", simnet.Link{Down: true})
 		for _, name := range names {
 			r.enter(name, key(name))
 		}

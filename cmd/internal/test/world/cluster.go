@@ -85,7 +85,7 @@ func (c *Cluster) Crash(id int, mute time.Duration) bool {
 	if id >= len(c.hosts)-1 || c.crashed[id] {
 		return false
 	}
-	c.w.Net.SetLink(c.hostName(id), simnet.Anywhere, simnet.Link{Cut: true})
+	c.w.Net.SetLink(c.hostName(id), simnet.Anywhere, simnet.Link{Down: true})
 	time.Sleep(mute)
 	c.hosts[id].SetDown(true)
 	c.w.Net.SetLink(c.hostName(id), simnet.Anywhere, simnet.Link{})

@@ -28,7 +28,7 @@ func TestTheCheckNamesASmallWindowAtADistance(t *testing.T) {
 		runFar(t, setting, func(s slowSite) {
 			require.NotContains(s, s.Expect("check --wide", 0, ""), tcpwindow.Setting)
 			for _, far := range []string{"old", "new"} {
-				s.Net.Mend()
+				s.Net.ResetLinks()
 				s.Net.SetLink(far, "clients", simnet.Link{Delay: 100 * time.Millisecond})
 				said := s.Expect("check --wide", 0, "")
 				if small {
@@ -55,7 +55,7 @@ func TestABacklogIsReadInRangesBothWays(t *testing.T) {
 			began := time.Now()
 			s.awaitStored(s.Sites[1-i].Cluster, "far", int64(i+1)*records)
 			require.Less(s, time.Since(began), records*size/tcpwindow.Stock*roundTrip/4)
-			s.Net.Mend()
+			s.Net.ResetLinks()
 			s.Expect("verify", 0, "")
 			s.Switch("dc1", "--to "+way[1])
 		}

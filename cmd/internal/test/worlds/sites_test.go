@@ -75,8 +75,8 @@ func runTwoSites(t *testing.T, f func(*twoSites), prepare ...func(*twoSites)) {
 }
 
 func (s *twoSites) link(cut bool) {
-	s.Net.SetLink(primary, standby, simnet.Link{Delay: 10 * time.Millisecond, Cut: cut})
-	s.Net.SetLink(standby, primary, simnet.Link{Delay: 10 * time.Millisecond, Cut: cut})
+	s.Net.SetLink(primary, standby, simnet.Link{Delay: 10 * time.Millisecond, Down: cut})
+	s.Net.SetLink(standby, primary, simnet.Link{Delay: 10 * time.Millisecond, Down: cut})
 }
 
 func (s *twoSites) node(site string) *world.Node {

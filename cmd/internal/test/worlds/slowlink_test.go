@@ -72,7 +72,7 @@ func TestASlowLinkCopiesInBothDirections(t *testing.T) {
 		s.crawl("old", "new")
 		s.put(s.writer(s.Source.Addr(0)), 1, bulkyBytes)
 		s.awaitStored(s.Destination, "far", 1)
-		s.Net.Mend()
+		s.Net.ResetLinks()
 		s.Switch("dc1", "--to new")
 		s.ExpectEventually("switch --check --to old", 0, "yes")
 		cl := s.writer(s.Front("dc1"))

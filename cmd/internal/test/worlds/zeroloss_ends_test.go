@@ -58,7 +58,7 @@ func (a annex) end() error {
 
 func TestFrontsThatAreCutOffAtDifferentMarksShowOneEnd(t *testing.T) {
 	runWithAnnex(t, func(s *twoSites, a annex, producer *kgo.Client) {
-		a.setLink(simnet.Link{Cut: true})
+		a.setLink(simnet.Link{Down: true})
 		s.write(producer, "only one front has its mark")
 		s.link(true)
 		done := s.send(producer, "t", "waits")
@@ -87,7 +87,7 @@ func TestAFrontThatAloneIsCutOffOrLagsShowsNoOlderEnd(t *testing.T) {
 			s.write(producer, "its mark comes late")
 			require.NoError(s, a.end())
 		}
-		a.setLink(simnet.Link{Cut: true})
+		a.setLink(simnet.Link{Down: true})
 		for range 3 {
 			s.write(producer, "its mark does not come")
 			require.ErrorIs(s, a.end(), kerr.OffsetNotAvailable)
@@ -98,7 +98,7 @@ func TestAFrontThatAloneIsCutOffOrLagsShowsNoOlderEnd(t *testing.T) {
 
 func TestNoEndIsShownWhileAFrontWithClientsIsOutOfReach(t *testing.T) {
 	runWithAnnex(t, func(s *twoSites, a annex, _ *kgo.Client) {
-		a.setLink(simnet.Link{Cut: true})
+		a.setLink(simnet.Link{Down: true})
 		s.write(s.client(standby), "through the other site")
 		s.link(true)
 		time.Sleep(2 * idleFront)

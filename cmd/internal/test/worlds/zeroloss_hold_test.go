@@ -194,7 +194,7 @@ func TestHeldOffsetsThatWereSentAgainStayOutOfTheNextTransaction(t *testing.T) {
 	runTransacting(t, transacting, func(s *twoSites) {
 		cl := s.transactor(standby, protocol)
 		x := s.transact(cl, "first").consume(1)
-		s.Net.SetLink("at-primary", standby, simnet.Link{Cut: true})
+		s.Net.SetLink("at-primary", standby, simnet.Link{Down: true})
 		abandoned := s.abandon(protocol, x.offsets(1))
 		s.arrives(x.commit(), time.Second)
 		next := s.transact(cl, "second").consume(2)

@@ -22,7 +22,7 @@ func TestW3ARetryIsRecognisedAfterItsOwnerHasDied(t *testing.T) {
 		const place = "elsewhere"
 		cl := s.Client(s.Net.Host(place, "client"), instanceIP(standby)+":9092", kgo.ProducerLinger(0), kgo.DefaultProduceTopic("t"))
 		s.write(cl, "answered")
-		s.Net.SetLink(standby, place, simnet.Link{Cut: true})
+		s.Net.SetLink(standby, place, simnet.Link{Down: true})
 		done := s.send(cl, "t", "not answered")
 		s.waits(done, time.Second)
 		require.NoError(s, s.instances[standby].Kill())
@@ -60,7 +60,7 @@ func retryAcross(t *testing.T, firstLedger string, replace func(*twoSites)) {
 		s.beginReadOnly()
 		cl := s.Client(s.Net.Host(place, "client"), instanceIP(standby)+":9092", kgo.ProducerLinger(0), kgo.DefaultProduceTopic("t"))
 		s.write(cl, "answered")
-		s.Net.SetLink(standby, place, simnet.Link{Cut: true})
+		s.Net.SetLink(standby, place, simnet.Link{Down: true})
 		done := s.send(cl, "t", "not answered")
 		s.waits(done, time.Second)
 		replace(s)

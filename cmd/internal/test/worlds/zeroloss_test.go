@@ -222,7 +222,7 @@ func TestAPlannedSwitchKeepsTheHold(t *testing.T) {
 // Small answers for another partition make a fetcher pause, unless it has a protected one.
 func TestProtectedPartitionsKeepNoPace(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
-		s.Net.Mend()
+		s.Net.ResetLinks()
 		time.Sleep(time.Second)
 		alone := s.write(clients[primary], "alone")
 		for range 5 {

@@ -99,7 +99,7 @@ func startStandIn(t *testing.T, name, host string) *standIn {
 	wg.Go(func() { _ = server.Run(t.Context()) })
 	_, err = (&relay.Relay{Carry: s.link.Carry}).Listen(t, host+":9645", health.Addr().String())
 	require.NoError(t, err)
-	t.Cleanup(s.link.Mend)
+	t.Cleanup(s.link.Resume)
 	for _, port := range []string{"19092", "19107"} {
 		_, err = (&relay.Relay{Carry: func(client, _ net.Conn) {
 			_, _ = fmt.Fprintln(client, name+":"+port)
@@ -179,11 +179,11 @@ func TestHAProxyPrefersItsSiteAndDropsAHungInstance(t *testing.T) {
 	near := reach("19107", "one", "two")
 	one.ending.Store(true)
 	reach("19107", "two")
-	two.link.Cut()
+	two.link.Stall()
 	closes(near["two"])
 	far := reach("19107", "far")
 	require.True(t, echoes(near["one"]), "an instance that shuts down ends its connections itself")
-	two.link.Mend()
+	two.link.Resume()
 	closes(far["far"])
 	reach("19107", "two")
 }

@@ -1,6 +1,6 @@
-// Command overlay writes changed copies of some of Go's files into a folder, and prints the flag that builds a test with them.
-// If they don't fit this Go, it says why and prints no flag. The tests then run as ever, but don't replay exactly. With CI=true
-// it fails instead.
+// Command overlay writes patched copies of some of Go's own source files into a folder, and prints the flag that builds a test with these
+// copies. If the patches don't fit the installed Go, overlay prints the reason and no flag. The tests then still run, but don't replay
+// exactly. With CI=true, overlay fails in that case.
 package main
 
 import (
@@ -19,17 +19,18 @@ import (
 //go:embed added
 var added embed.FS
 
-// tried has the versions with which the tests of package replay have passed.
-var tried = []string{"go1.26"}
+// testedVersions lists the Go versions with which the tests of package replay have passed.
+var testedVersions = []string{"go1.26"}
 
-// An edit replaces text in the files of a pattern, and $0 stands for that text. No edit adds a line, so traces stay right.
+// edits lists the patches. In the files that match the pattern, each patch replaces the text find with the text put, in which $0 stands for
+// the replaced text. No patch adds a line, so the line numbers in stack traces stay right.
 var edits = []struct{ files, find, put string }{
 	{"runtime/synctest.go", "\tgp.bubble = bubble\n", "replayEnter(); defer replayLeave(); $0"},
 	{"runtime/proc.go", "gp.bubble.changegstatus(gp, oldval, newval)", "replayStatus(gp, newval); $0"},
 	{"runtime/proc.go", "func runqput(pp *p, gp *g, next bool) {", "$0 if replayHold(gp) { return }"},
 	{"runtime/proc.go", "\t// global runq\n", "if gp := replayNext(); gp != nil { return gp, false, false } $0"},
 	{"runtime/select.go", "cheaprandn(", "replayTie() % ("},
-	// A select would arm its timers, and join its channels' queues, in the order of their addresses.
+	// Without these patches, a select would arm its timers, and join its channels' queues, in the order of the channels' memory addresses.
 	{"runtime/chan.go", "*synctestBubble", "$0; born uintptr"},
 	{"runtime/chan.go", "c.dataqsiz = uint(size)", "$0; c.born = replay.channels.Add(1)"},
 	{"runtime/select.go", "sortkey() uintptr {", "$0 if replay.on { return c.born }"},
@@ -44,7 +45,8 @@ var edits = []struct{ files, find, put string }{
 	{"sync/rwmutex.go", ") RLock() {", "$0 replayLock()"},
 	{"internal/runtime/maps/*.go", "typ.Hasher(", "replayMapHash(m.used, typ, "},
 	{"internal/runtime/maps/table.go", "const maxTableCapacity = 1024", "$0 * 8"},
-	// Commands are stored with the operator's name, and a failure must replay on another machine too.
+	// Lockstep stores each command with the operator's host name and user name. The names are fixed, so that a failure replays on another
+	// machine too.
 	{"os/sys.go", "func Hostname() (name string, err error) {", `$0 if Getenv("LOCKSTEP_SCHEDULE") != "" { return "somewhere", nil }`},
 	{"os/user/lookup.go", `import "sync"`, `$0; import "os"`},
 	{
@@ -72,12 +74,12 @@ func write(dir string) (flag string, err error) {
 	switch {
 	case err != nil:
 		return "", err
-	case !slices.Contains(tried, version.Lang(env.GOVERSION)):
+	case !slices.Contains(testedVersions, version.Lang(env.GOVERSION)):
 		return "", fmt.Errorf("nobody has tried it with %s", env.GOVERSION)
 	case strings.HasPrefix(env.GOROOT, env.GOMODCACHE+"/"):
 		return "", errors.New("this Go lies in the module cache, where overlays are not allowed; install it elsewhere")
 	}
-	texts, err := change(filepath.Join(env.GOROOT, "src"))
+	texts, err := patchSources(filepath.Join(env.GOROOT, "src"))
 	if err != nil {
 		return "", err
 	}
@@ -87,16 +89,16 @@ func write(dir string) (flag string, err error) {
 		replace[path] = filepath.Join(dir, filepath.Base(filepath.Dir(path))+"-"+filepath.Base(path)+".txt")
 		err = errors.Join(err, os.WriteFile(replace[path], []byte(text), 0o644))
 	}
-	list, _ := json.Marshal(map[string]any{"Replace": replace}) // strings can't fail
+	list, _ := json.Marshal(map[string]any{"Replace": replace}) // encoding strings can't fail
 	path := filepath.Join(dir, "overlay.json")
 	return "-overlay=" + path, errors.Join(err, os.WriteFile(path, list, 0o644))
 }
 
-// change returns the new texts by their paths.
-func change(src string) (map[string]string, error) {
+// patchSources returns the patched and the added source files, by path.
+func patchSources(src string) (map[string]string, error) {
 	texts := map[string]string{}
 	for _, pkg := range []string{"runtime", "sync", "internal/runtime/maps"} {
-		text, _ := added.ReadFile("added/" + filepath.Base(pkg) + ".txt") // it is embedded
+		text, _ := added.ReadFile("added/" + filepath.Base(pkg) + ".txt") // the file is embedded
 		texts[filepath.Join(src, pkg, "replay.go")] = string(text)
 	}
 	for _, e := range edits {

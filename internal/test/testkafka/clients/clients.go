@@ -1,6 +1,6 @@
-// Package clients reads and writes with real Kafka clients as black boxes: Java's kafka-clients, librdkafka (through
-// confluent-kafka for Python) and franz-go. All give the same form of result. It also builds the programs in Java and
-// Python of all other tests (programs.go).
+// Package clients reads and writes with real Kafka clients as black boxes: Java's kafka-clients, librdkafka (through confluent-kafka for
+// Python) and franz-go. All three return their results in the same form. The package also builds the Java and Python programs of all other
+// tests (programs.go).
 package clients
 
 import (
@@ -17,54 +17,57 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Read says what a client reads: partitions 0…Partitions-1 of one topic up to the end offsets of its start.
+// Read holds the options with which a test makes a real Kafka client read one topic. By default, the client reads each partition up to the
+// end offset that the partition had when the client started.
 type Read struct {
 	Bootstrap string
 	Topic     string
-	// Partitions is their number; 0 means 1.
+	// Partitions is the number of partitions to read, beginning with partition 0. The value 0 means 1.
 	Partitions int
 	Isolation  oracle.Isolation
-	// From is "earliest" (also when empty), "offset:N", "timestamp:MS" or "group" (the group's commits).
+	// From is where reading begins: "earliest" (the default), "offset:N", "timestamp:MS", or "group" for the group's committed offsets.
 	From string
-	// Epoch goes with offset:N: the position is validated against it (nil: not).
+	// Epoch, if set, is the leader epoch against which the client validates the position "offset:N".
 	Epoch *int32
-	// Reset is what happens to a position out of range: "earliest" (also when empty), "latest", "none".
+	// Reset is the policy for a position that is out of range: "earliest" (the default), "latest" or "none".
 	Reset string
-	// Group is the consumer group; Subscribe joins it instead of assigning the partitions by hand.
+	// Group is the consumer group. With Subscribe, the client joins the group instead of assigning the partitions itself.
 	Group     string
 	Subscribe bool
-	// Commit commits what was read, with its leader epochs.
+	// Commit makes the client commit the offsets that it has read, with their leader epochs.
 	Commit bool
-	// CommitEvery also commits while reading, and before partitions are revoked; a commit that a rebalance forbids is
-	// left out, and told. Only the Java client.
+	// CommitEvery makes the client also commit at this interval while it reads, and before partitions are revoked. A commit that fails
+	// because of a rebalance is skipped, and reported as "commit-failed". Only the Java client supports this option.
 	CommitEvery time.Duration
-	// Max ends the reading after so many records; 0: none. The Java client does not count what it gets a second time.
+	// Max, unless 0, ends the reading after this many records. The Java client doesn't count records that it gets a second time.
 	Max int
-	// Follow goes on at the end, for what comes: until Max, or Timeout, which then is no failure.
+	// Follow makes the client keep reading new records after the end offset, until Max or Timeout is reached. A timeout is then no failure.
 	Follow bool
-	// Expect is how many records the caller waits for, for clients that don't tell when they are at the end
-	// (franz-go passes over aborted and control records silently). They wait a little longer for one too many.
+	// Expect is the number of records that the caller expects. It is needed for clients that can't report when they have reached the end:
+	// franz-go silently skips aborted records and control records. Such a client then waits a little longer, to detect surplus records.
 	Expect int
-	// Timeout ends the reading; the result then says so. Default 60 s.
+	// Timeout limits the reading. [Result.TimedOut] reports whether the limit was reached. Default 60 s.
 	Timeout time.Duration
-	// Each is told of each record as it comes, one after the other; true ends the reading, which then is whole as it
-	// is. With Follow only.
+	// Each is called with each record as it arrives, one call at a time. If Each returns true, the reading ends successfully. Each is only
+	// called if Follow is set.
 	Each func(oracle.Rec) (done bool)
-	// Set are settings of the client by its own names.
+	// Set holds further settings of the client, under the library's own names.
 	Set map[string]string
 }
 
-// each tells of a record.
+// each passes a record to Each if Follow is set, and reports whether the reading should end.
 func (r Read) each(rec oracle.Rec) (done bool) { return r.Follow && r.Each != nil && r.Each(rec) }
 
-// Result is what a client saw.
+// Result holds the output of one run of a real Kafka client in a test: the records that the client read, and its other reports.
 type Result struct {
 	Recs []oracle.Rec
 	Meta []Meta
 }
 
-// Meta is an output line that is no record; What is its kind: start, end, position, committed, lag, for-time,
-// truncation, out-of-range, timeout, commit-failed (a rebalance was on), offset (of ListOffsets, with Spec and Isolation), produced, deleted.
+// Meta is a line of a test client's output that reports something other than a consumed record, such as an offset or a timeout.
+//
+// The field What gives the kind of line: start, end, position, committed, lag, for-time, truncation, out-of-range, timeout, commit-failed
+// (during a rebalance), offset (a result of ListOffsets, with Spec and Isolation), produced or deleted.
 type Meta struct {
 	What        string `json:"meta"`
 	Partition   int32  `json:"partition"`
@@ -77,7 +80,7 @@ type Meta struct {
 	Message     string `json:"message"`
 }
 
-// Find is the first meta line of a kind for a partition.
+// Find returns the first Meta line of the given kind for a partition.
 func (r Result) Find(what string, partition int32) (Meta, bool) {
 	for _, m := range r.Meta {
 		if m.What == what && m.Partition == partition {
@@ -87,10 +90,10 @@ func (r Result) Find(what string, partition int32) (Meta, bool) {
 	return Meta{}, false
 }
 
-// TimedOut says that the client gave up waiting.
+// TimedOut reports whether the client gave up because of Read.Timeout.
 func (r Result) TimedOut() bool { _, ok := r.Find("timeout", 0); return ok }
 
-// Of are a partition's records.
+// Of returns the records of one partition.
 func (r Result) Of(partition int32) []oracle.Rec {
 	var out []oracle.Rec
 	for _, x := range r.Recs {
@@ -101,15 +104,15 @@ func (r Result) Of(partition int32) []oracle.Rec {
 	return out
 }
 
-// Reader is one of the clients.
+// Reader is a real Kafka client library (Java's, librdkafka or franz-go) with which a test can read a topic.
 type Reader struct {
 	Name string
 	Read func(context.Context, Read) (Result, error)
-	// ShownTimestamp is what the client makes of a record's timestamp.
+	// ShownTimestamp converts a record's timestamp to the value that this client reports for it.
 	ShownTimestamp func(ms int64) int64
 }
 
-// Readers are all clients.
+// Readers returns a Reader for each client library.
 func Readers() []Reader {
 	same := func(ms int64) int64 { return ms }
 	return []Reader{
@@ -119,7 +122,7 @@ func Readers() []Reader {
 	}
 }
 
-// Shown is how the client shows recs.
+// Shown returns recs as this client would report them.
 func (r Reader) Shown(recs []oracle.Rec) []oracle.Rec {
 	out := make([]oracle.Rec, len(recs))
 	for i, x := range recs {
@@ -175,7 +178,7 @@ func (r Read) timeout() time.Duration {
 	return r.Timeout
 }
 
-// runClient runs a client and reads its lines; each is told of records, and ends it by true.
+// runClient runs a client's process, and parses its output. It calls each with every record, and ends the process when each returns true.
 func runClient(ctx context.Context, each func(oracle.Rec) bool, command []string) (res Result, err error) {
 	name := command[0]
 	ctx, cancel := context.WithCancel(ctx)

@@ -32,7 +32,7 @@ func TestOracleAndClientsAgree(t *testing.T) {
 		t.Run(k.Name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
-			require.NoError(t, k.Fill(ctx, c, k.Name))
+			require.NoError(t, k.Create(ctx, c, k.Name))
 			for _, iso := range []oracle.Isolation{oracle.ReadUncommitted, oracle.ReadCommitted} {
 				want, err := oracle.Dump(ctx, c.Bootstrap(), k.Name, 0, iso)
 				require.NoError(t, err)
@@ -55,7 +55,7 @@ func TestPositions(t *testing.T) {
 	defer cancel()
 	k, err := content.Get("log-start")
 	require.NoError(t, err)
-	require.NoError(t, k.Fill(ctx, c, "positions"))
+	require.NoError(t, k.Create(ctx, c, "positions"))
 	all, err := oracle.Dump(ctx, c.Bootstrap(), "positions", 0, oracle.ReadCommitted)
 	require.NoError(t, err)
 	from := func(offset int64) []oracle.Rec { return all[offset-all[0].Offset:] }

@@ -14,11 +14,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// franzTimestamp is what franz-go makes of a timestamp: it goes through nanoseconds in an int64, and wraps beyond
-// the year 2262.
+// franzTimestamp returns the value that franz-go reports for a timestamp. franz-go converts timestamps to nanoseconds in an int64, which
+// overflows after the year 2262.
 func franzTimestamp(ms int64) int64 { return time.Unix(0, ms*1e6).UnixMilli() }
 
-// FranzRead reads with franz-go. It needs Read.Expect (or Max) to know when it has everything.
+// FranzRead reads with franz-go. It needs Read.Expect or Read.Max to know when it has read all records.
 func FranzRead(ctx context.Context, r Read) (Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout())
 	defer cancel()
@@ -93,7 +93,7 @@ func (r Read) franzOffset() (kgo.Offset, error) {
 	return kgo.Offset{}, fmt.Errorf("clients: from %q", r.From)
 }
 
-// franzPoll reads until the wanted number is there, then 300 ms more to see whether too many come.
+// franzPoll reads until it has the expected number of records. It then reads for another 300 ms, to detect surplus records.
 func franzPoll(ctx context.Context, cl *kgo.Client, r Read) (res Result, last []*kgo.Record, err error) {
 	want := r.Expect
 	if r.Max > 0 {

@@ -14,7 +14,7 @@ import (
 //go:embed java/Client.java
 var javaSource []byte
 
-// Java runs one verb of the Java client (kafka-clients of testkafka.DefaultVersion): see java/Client.java.
+// Java runs one command of java/Client.java, which uses kafka-clients of testkafka.DefaultVersion.
 func Java(ctx context.Context, args ...string) (Result, error) {
 	return javaEach(ctx, Read{}.each, args...)
 }
@@ -35,8 +35,8 @@ func javaEach(ctx context.Context, each func(oracle.Rec) bool, args ...string) (
 // JavaRead reads with a Java consumer.
 func JavaRead(ctx context.Context, r Read) (Result, error) { return javaEach(ctx, r.each, r.args()...) }
 
-// JavaOffsets asks Java's Admin for all kinds of offsets of partitions 0…n-1, at both isolation levels; the lines'
-// Spec is earliest, latest, max-timestamp, earliest-local, latest-tiered, earliest-pending-upload or a timestamp.
+// JavaOffsets uses Java's Admin client to list every kind of offset of a topic's first partitions, at both isolation levels. In each
+// returned line, Spec is earliest, latest, max-timestamp, earliest-local, latest-tiered, earliest-pending-upload or a timestamp.
 func JavaOffsets(ctx context.Context, bootstrap, topic string, partitions int, timestamps ...int64) ([]Meta, error) {
 	ts := ""
 	for _, t := range timestamps {
@@ -46,8 +46,8 @@ func JavaOffsets(ctx context.Context, bootstrap, topic string, partitions int, t
 	return r.Meta, err
 }
 
-// JavaProduce writes n records value0… to a partition and returns one "produced" line for each. Further arguments:
-// key=, value=, pace=MS between two records, x.SETTING=.
+// JavaProduce writes n records with the values value0, value1 and so on to a partition, and returns a "produced" line for each record. The
+// optional arguments in more are key=, value=, pace=MS for the time between two records, and x.SETTING= for a setting of the producer.
 func JavaProduce(ctx context.Context, bootstrap, topic string, partition int32, n int, more ...string) ([]Meta, error) {
 	r, err := Java(ctx, append([]string{
 		"produce", "bootstrap=" + bootstrap, "topic=" + topic, fmt.Sprintf("partition=%d", partition), fmt.Sprintf("n=%d", n),

@@ -20,16 +20,17 @@ var javaLoad []byte
 //go:embed python/load.py
 var pythonLoad string
 
-// Load is a Java process and a librdkafka process that produce and consume until they are killed.
+// Load is a background workload for a test: a Java process and a librdkafka process that produce and consume until they are killed.
 //
-// Each role is one client: "plain", "idempotent", "transactional" or "group". A record's value is the producer's name,
-// a blank and a number that counts from 0. A transaction has two records in each partition, and every seventh aborts.
+// Each process runs one client for each of its roles: "plain", "idempotent", "transactional" or "group". A record's value is the producer's
+// name, a space and a number that counts from 0. A transaction has two records in each partition, and every seventh transaction aborts.
 type Load struct {
 	procs []*testkafka.Process
 	logs  []string
 }
 
-// Ack is what a broker acknowledged: a record, a record of a transaction that committed, or a group's commit.
+// Ack is a write that a broker has acknowledged to a client of a test's background workload. The write is a plain record, a record of a
+// committed transaction, or a group's offset commit.
 type Ack struct {
 	Client    string // the producer's name or the group's id
 	Number    int    // the record's number, or -1 for a group's commit
@@ -73,7 +74,7 @@ func (l *Load) Kill() {
 	}
 }
 
-// Acks returns what was acknowledged so far, and the end of everything else that the clients printed.
+// Acks returns the acknowledgements so far, and the last lines of the clients' other output.
 func (l *Load) Acks() (acks []Ack, other string, err error) {
 	var rest strings.Builder
 	for _, log := range l.logs {

@@ -11,14 +11,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// Requirements pins the clients for Python.
+// Requirements is the requirements.txt that pins the Python client libraries.
 //
 //go:embed python/requirements.txt
 var Requirements string
 
-// Built returns a folder of the cache that has some files, by their base names, and what build has made of them. The
-// folder's name follows from the files and the key, so that clones with other sources don't take it from one another.
-func Built(
+// BuildCached writes files into a folder of the cache under their base names, runs build there, and returns the folder. It does so once per
+// machine. The folder's name contains a hash of the files and of key, so that clones with different sources don't overwrite each other's
+// folders.
+func BuildCached(
 	ctx context.Context,
 	kind, key string,
 	files map[string]string,
@@ -41,7 +42,7 @@ func Built(
 
 // Compile compiles Java's source files against a class path, and returns the folder of their classes.
 func Compile(ctx context.Context, cp string, files map[string]string) (string, error) {
-	return Built(ctx, "classes", cp, files, func(ctx context.Context, dir string) error {
+	return BuildCached(ctx, "classes", cp, files, func(ctx context.Context, dir string) error {
 		args := []string{"-J-XX:TieredStopAtLevel=1", "-nowarn", "-proc:none", "-cp", cp, "-d", dir}
 		for name := range files {
 			args = append(args, filepath.Base(name))
@@ -80,9 +81,9 @@ func JavaProgram(ctx context.Context, tmp, class string, source []byte) ([]strin
 	return append(append([]string{"java"}, args...), class), err
 }
 
-// Interpreter returns the Python of a virtual environment with these requirements.
+// Interpreter returns the path of the Python interpreter of a virtual environment in which the requirements are installed.
 func Interpreter(ctx context.Context, requirements string) (string, error) {
-	dir, err := Built(ctx, "python", "", map[string]string{"requirements.txt": requirements}, func(ctx context.Context, dir string) error {
+	dir, err := BuildCached(ctx, "python", "", map[string]string{"requirements.txt": requirements}, func(ctx context.Context, dir string) error {
 		if err := testkafka.Run(ctx, dir, "python3", "-m", "venv", "venv"); err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 //go:embed python/client.py
 var pythonSource string
 
-// Python runs one verb of the librdkafka client: see python/client.py.
+// Python runs one command of python/client.py, which uses librdkafka.
 func Python(ctx context.Context, args ...string) (Result, error) {
 	return pythonEach(ctx, Read{}.each, args...)
 }

@@ -8,22 +8,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// record is what is written: offsets and epochs are the broker's.
+// record is a Kafka record that a test is about to write. It has no offset or leader epoch, because the broker assigns those.
 type record struct {
-	ts         int64 // ms
+	ts         int64 // the timestamp in milliseconds
 	key, value []byte
 	headers    []oracle.Header
 }
 
-// rec is a record without headers.
+// rec returns a record without headers.
 func rec(ts int64, key, value string) record {
 	return record{ts: ts, key: []byte(key), value: []byte(value)}
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// encode makes one v2 batch of records, as a client without a producer id writes it. Timestamps stay the int64 that
-// they are: no client library does that for every value.
+// encode encodes records as one v2 batch without a producer id. It keeps every int64 timestamp unchanged, which no client library does.
 func encode(codec oracle.Codec, recs []record) ([]byte, error) {
 	var body []byte
 	first, last := recs[0].ts, recs[0].ts
@@ -56,7 +55,7 @@ func encode(codec oracle.Codec, recs []record) ([]byte, error) {
 	be.PutUint32(out[23:], uint32(len(recs)-1))
 	be.PutUint64(out[27:], uint64(first))
 	be.PutUint64(out[35:], uint64(last))
-	for i := 43; i < 57; i++ { // no producer id, epoch, sequence
+	for i := 43; i < 57; i++ { // set the producer id, the producer epoch and the sequence to -1
 		out[i] = 0xff
 	}
 	be.PutUint32(out[57:], uint32(len(recs)))
@@ -72,16 +71,17 @@ func appendBytes(b, v []byte) []byte {
 	return append(b, v...)
 }
 
-// Batch is an uncompressed batch of one record, for Produce.
+// Batch returns an uncompressed batch with one record, for [Produce].
 func Batch(ts int64, key, value string) []byte {
 	b, err := encode(oracle.None, []record{rec(ts, key, value)})
 	if err != nil {
-		panic(err) // no codec, no error
+		panic(err) // only compression can fail
 	}
 	return b
 }
 
-// BatchOf is one batch of records "key=value" (a value of null is a tombstone), step milliseconds apart.
+// BatchOf returns a batch with one record for each "key=value". The value "null" makes a tombstone. The records' timestamps are step
+// milliseconds apart.
 func BatchOf(codec oracle.Codec, ts, step int64, kvs ...string) []byte {
 	recs := make([]record, len(kvs))
 	for i, kv := range kvs {
@@ -93,16 +93,16 @@ func BatchOf(codec oracle.Codec, ts, step int64, kvs ...string) []byte {
 	}
 	b, err := encode(codec, recs)
 	if err != nil {
-		panic(err) // all codecs are known
+		panic(err) // only an unknown codec can fail
 	}
 	return b
 }
 
-// BatchOfBytes is a batch of one record of any bytes.
+// BatchOfBytes returns a batch with one record whose key and value are arbitrary bytes.
 func BatchOfBytes(codec oracle.Codec, ts int64, key, value []byte) []byte {
 	b, err := encode(codec, []record{{ts: ts, key: key, value: value}})
 	if err != nil {
-		panic(err) // all codecs are known
+		panic(err) // only an unknown codec can fail
 	}
 	return b
 }

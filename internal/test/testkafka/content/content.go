@@ -1,5 +1,5 @@
-// Package content fills topics of a real Kafka with everything that is hard to mirror or to show: one kind of
-// difficulty per topic, always in partition 0.
+// Package content writes test data that is hard to mirror or to serve, such as transactions or compacted logs, into topics of a real Kafka
+// cluster. Each topic has one kind of difficulty, always in partition 0.
 package content
 
 import (
@@ -21,37 +21,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// Kind is one kind of topic.
+// Kind is a recipe for a test topic with one kind of content that is hard to mirror, such as aborted transactions or huge records.
 type Kind struct {
 	// Name is the default topic name.
 	Name string
-	// Configs of the topic. Retention is off for all kinds: some timestamps are old.
+	// Configs are the topic's configs. Retention is off for all kinds, because some timestamps are old.
 	Configs map[string]string
-	// Restarts says that filling moves the leader: the brokers of the cluster are restarted, or the partition moved.
+	// Restarts is set if writing the content changes the leader epoch, by restarting the cluster's broker or by moving the partition.
 	Restarts bool
-	fill     func(context.Context, *Filler) error
-	future   bool // it has timestamps far ahead
+	write    func(context.Context, *Writer) error
+	future   bool // the content has timestamps far in the future
 }
 
-// Kinds are all of them, the quick ones first.
+// Kinds returns all kinds. The kinds that are quick to write come first.
 func Kinds() []Kind {
 	return []Kind{
-		{Name: "values", fill: fillValues},
-		{Name: "codecs", fill: fillCodecs},
-		{Name: "timestamps", fill: fillTimestamps, future: true},
-		{Name: "large", fill: fillLarge, Configs: map[string]string{"max.message.bytes": "4194304"}},
-		{Name: "log-append", fill: fillLogAppend, Configs: map[string]string{"message.timestamp.type": "LogAppendTime"}},
-		{Name: "log-start", fill: fillLogStart},
-		{Name: "all-deleted", fill: fillAllDeleted},
-		{Name: "transactions", fill: fillTransactions},
-		{Name: "compacted", fill: fillCompacted, Configs: map[string]string{
+		{Name: "values", write: writeValues},
+		{Name: "codecs", write: writeCodecs},
+		{Name: "timestamps", write: writeTimestamps, future: true},
+		{Name: "large", write: writeLarge, Configs: map[string]string{"max.message.bytes": "4194304"}},
+		{Name: "log-append", write: writeLogAppend, Configs: map[string]string{"message.timestamp.type": "LogAppendTime"}},
+		{Name: "log-start", write: writeLogStart},
+		{Name: "all-deleted", write: writeAllDeleted},
+		{Name: "transactions", write: writeTransactions},
+		{Name: "compacted", write: writeCompacted, Configs: map[string]string{
 			"cleanup.policy": "compact", "segment.ms": "500", "min.cleanable.dirty.ratio": "0.0001", "min.compaction.lag.ms": "0",
 		}},
-		{Name: "epochs", fill: fillEpochs, Restarts: true},
+		{Name: "epochs", write: writeEpochs, Restarts: true},
 	}
 }
 
-// Get is the kind with that name.
+// Get returns the kind with the given name.
 func Get(name string) (Kind, error) {
 	for _, k := range Kinds() {
 		if k.Name == name {
@@ -61,8 +61,8 @@ func Get(name string) (Kind, error) {
 	return Kind{}, fmt.Errorf("content: no kind %q", name)
 }
 
-// Fill creates the topic (one partition) and writes the kind's content into it.
-func (k Kind) Fill(ctx context.Context, c *testkafka.Cluster, topic string) error {
+// Create creates the topic with one partition, and writes the kind's content into it.
+func (k Kind) Create(ctx context.Context, c *testkafka.Cluster, topic string) error {
 	configs := map[string]string{"retention.ms": "-1"}
 	maps.Copy(configs, k.Configs)
 	if k.future {
@@ -73,13 +73,14 @@ func (k Kind) Fill(ctx context.Context, c *testkafka.Cluster, topic string) erro
 	if err := CreateTopic(ctx, c.Bootstrap(), topic, 1, configs); err != nil {
 		return err
 	}
-	if err := k.fill(ctx, &Filler{Cluster: c, Topic: topic}); err != nil {
+	if err := k.write(ctx, &Writer{Cluster: c, Topic: topic}); err != nil {
 		return fmt.Errorf("content: fill %s (%s): %w", topic, k.Name, err)
 	}
 	return nil
 }
 
-// allowFuture lifts the limit of Kafka 4, which takes timestamps up to an hour ahead. Old brokers have neither limit nor key.
+// allowFuture adds a topic config that allows timestamps far in the future. By default, Kafka 4 accepts timestamps only up to an hour
+// ahead. Old brokers have neither this limit nor the config.
 func allowFuture(ctx context.Context, c *testkafka.Cluster, configs map[string]string) error {
 	const key = "message.timestamp.after.max.ms"
 	adm, err := kadm.NewOptClient(kgo.SeedBrokers(c.Seeds()...))
@@ -110,8 +111,9 @@ func CreateTopic(ctx context.Context, bootstrap, topic string, partitions int32,
 	for k, v := range configs {
 		conf[k] = &v
 	}
-	// A broker that has just lost its ZooKeeper session says UNKNOWN_SERVER_ERROR, whether it made the topic or not; one whose
-	// heartbeats were late, INVALID_REPLICATION_FACTOR.
+	// Two errors are retried although Kafka doesn't call them retriable. A broker that has just lost its ZooKeeper session returns
+	// UNKNOWN_SERVER_ERROR, whether or not it has created the topic. A broker whose heartbeats were late returns
+	// INVALID_REPLICATION_FACTOR.
 	for try := 1; ; try++ {
 		_, err := kadm.NewClient(cl).CreateTopic(ctx, partitions, 1, conf, topic)
 		if err == nil {
@@ -152,7 +154,7 @@ func SetConfig(ctx context.Context, bootstrap, topic, key, value string) error {
 		if _, ok := v.KeyMaxVersion(kmsg.IncrementalAlterConfigs.Int16()); ok {
 			continue
 		}
-		// Before 2.3 all configs are set at once.
+		// Before Kafka 2.3, a request must set all of a topic's configs at once.
 		alter = adm.AlterTopicConfigsState
 		have, err := adm.DescribeTopicConfigs(ctx, topic)
 		if err != nil {
@@ -177,7 +179,7 @@ func SetConfig(ctx context.Context, bootstrap, topic, key, value string) error {
 	return nil
 }
 
-// WaitLeader waits until a partition's metadata is as wanted.
+// WaitLeader waits until ok returns true for the partition's metadata.
 func WaitLeader(ctx context.Context, bootstrap, topic string, partition int32, ok func(oracle.Partition) bool) error {
 	return await.Poll{Every: 50 * time.Millisecond}.For(ctx, func(ctx context.Context) error {
 		switch q, err := oracle.Lookup(ctx, bootstrap, topic, partition); {
@@ -190,14 +192,14 @@ func WaitLeader(ctx context.Context, bootstrap, topic string, partition int32, o
 	})
 }
 
-// Filler writes to partition 0 of one topic.
-type Filler struct {
+// Writer writes test records to partition 0 of one topic in a real Kafka cluster.
+type Writer struct {
 	Cluster *testkafka.Cluster
 	Topic   string
 }
 
 // write appends one batch.
-func (f *Filler) write(ctx context.Context, codec oracle.Codec, recs ...record) error {
+func (f *Writer) write(ctx context.Context, codec oracle.Codec, recs ...record) error {
 	b, err := encode(codec, recs)
 	if err != nil {
 		return err
@@ -206,8 +208,8 @@ func (f *Filler) write(ctx context.Context, codec oracle.Codec, recs ...record) 
 	return err
 }
 
-// each writes every list of records as a batch of its own.
-func (f *Filler) each(ctx context.Context, codec oracle.Codec, batches ...[]record) error {
+// writeEach writes each list of records as a separate batch.
+func (f *Writer) writeEach(ctx context.Context, codec oracle.Codec, batches ...[]record) error {
 	for _, b := range batches {
 		if err := f.write(ctx, codec, b...); err != nil {
 			return err
@@ -216,8 +218,8 @@ func (f *Filler) each(ctx context.Context, codec oracle.Codec, batches ...[]reco
 	return nil
 }
 
-// Produce sends one raw batch with acks=all and returns the offset that the broker gave it. While the partition has
-// no leader it waits a little; no answer that leaves open whether the batch was appended is tried again.
+// Produce sends one raw batch with acks=all, and returns the offset that the broker gave it. Produce retries for a short time while the
+// partition has no leader. It never retries after an error that leaves open whether the batch was appended.
 func Produce(ctx context.Context, bootstrap, topic string, partition int32, batch []byte) (base int64, err error) {
 	var final error
 	err = oracle.Retry(ctx, func() error {
@@ -266,7 +268,7 @@ func produce(ctx context.Context, bootstrap, topic string, partition int32, batc
 	return a.BaseOffset, nil
 }
 
-// DeleteRecords moves a partition's log start; -1 means to the high watermark.
+// DeleteRecords advances a partition's log start offset to the offset to. The value -1 means the high watermark.
 func DeleteRecords(ctx context.Context, bootstrap, topic string, partition int32, to int64) error {
 	c, _, err := oracle.DialLeader(ctx, bootstrap, topic, partition)
 	if err != nil {
@@ -295,8 +297,8 @@ func DeleteRecords(ctx context.Context, bootstrap, topic string, partition int32
 	return nil
 }
 
-// BumpEpoch gives partition 0 of a topic a new leader epoch: the only broker is restarted, or the partition is moved
-// to the next broker.
+// BumpEpoch gives partition 0 of a topic a new leader epoch. If the cluster has only one broker, BumpEpoch restarts it. Otherwise it moves
+// the partition to the next broker.
 func BumpEpoch(ctx context.Context, c *testkafka.Cluster, topic string) error {
 	was, err := oracle.Lookup(ctx, c.Bootstrap(), topic, 0)
 	if err != nil {

@@ -91,7 +91,7 @@ func TestKindsHoldWhatTheyPromise(t *testing.T) {
 		t.Run(k.Name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
-			require.NoError(t, k.Fill(ctx, c, k.Name))
+			require.NoError(t, k.Create(ctx, c, k.Name))
 			batches, err := oracle.Batches(ctx, c.Bootstrap(), k.Name, 0)
 			require.NoError(t, err)
 			start, err := oracle.ListOffset(ctx, c.Bootstrap(), k.Name, 0, oracle.ReadUncommitted, oracle.Earliest)
@@ -116,7 +116,7 @@ func TestOpenTransaction(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	require.NoError(t, content.CreateTopic(ctx, c.Bootstrap(), "open", 1, nil))
-	f := &content.Filler{Cluster: c, Topic: "open"}
+	f := &content.Writer{Cluster: c, Topic: "open"}
 	end, err := f.OpenTransaction(ctx, "a=1", "b=2")
 	require.NoError(t, err)
 	lso, err := oracle.ListOffset(ctx, c.Bootstrap(), "open", 0, oracle.ReadCommitted, oracle.Latest)

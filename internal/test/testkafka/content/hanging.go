@@ -15,9 +15,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// HangTransaction leaves a transaction in a partition that no coordinator will ever end: a transactional batch of a
-// producer that never told its coordinator. The broker's check against just that is off meanwhile. It returns the
-// producer id and the offset; end aborts it, as an operator would.
+// HangTransaction leaves a hanging transaction in a partition, which no coordinator will ever end. It writes a transactional batch without
+// adding the partition to the transaction, and turns the broker's verification off for that write.
+//
+// It returns the producer id and the batch's offset. The function end aborts the transaction, as an operator would.
 func HangTransaction(
 	ctx context.Context,
 	bootstrap, topic string,
@@ -53,7 +54,7 @@ func HangTransaction(
 	if err != nil {
 		return 0, 0, nil, fmt.Errorf("content: producer id: %w", err)
 	}
-	b := Batch(time.Now().UnixMilli(), "hanging", "never decided") // retention would end an old one
+	b := Batch(time.Now().UnixMilli(), "hanging", "never decided") // with an old timestamp, retention would delete the batch
 	be := binary.BigEndian
 	be.PutUint16(b[21:], be.Uint16(b[21:])|1<<4)
 	be.PutUint64(b[43:], uint64(id.ProducerID))
@@ -75,7 +76,7 @@ func HangTransaction(
 	rp.Partition, rp.Records = partition, b
 	rt.Partitions = append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	err = oracle.Retry(ctx, func() error { // the setting takes a moment
+	err = oracle.Retry(ctx, func() error { // the changed config takes a moment to apply
 		resp, err := c.Do(ctx, req, 9)
 		if err != nil {
 			return err
@@ -83,7 +84,7 @@ func HangTransaction(
 		a := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0]
 		offset = a.BaseOffset
 		if a.ErrorCode == kerr.InvalidTxnState.Code {
-			return kerr.NotLeaderForPartition // try again
+			return kerr.NotLeaderForPartition // a retriable error, so that Retry tries again
 		}
 		return kerr.ErrorForCode(a.ErrorCode)
 	})

@@ -14,10 +14,10 @@ func seeds(bootstrap string) []string { return strings.Split(bootstrap, ",") }
 
 const baseTime = int64(1_700_000_000_000)
 
-// fillValues: null, empty and odd keys, values and headers.
-func fillValues(ctx context.Context, f *Filler) error {
+// writeValues writes records with null, empty and unusual keys, values and headers.
+func writeValues(ctx context.Context, f *Writer) error {
 	h := func(kv ...oracle.Header) []oracle.Header { return kv }
-	return f.each(
+	return f.writeEach(
 		ctx, oracle.None,
 		[]record{
 			{ts: baseTime, key: []byte("k"), value: []byte("v")},
@@ -52,8 +52,9 @@ func manyHeaders(n int) []oracle.Header {
 	return out
 }
 
-// fillCodecs: all five, in batches of one and of many records, and a batch that hardly compresses.
-func fillCodecs(ctx context.Context, f *Filler) error {
+// writeCodecs writes batches of one and of many records with each of the five codecs. With each codec, it also writes a batch that hardly
+// compresses.
+func writeCodecs(ctx context.Context, f *Writer) error {
 	ts := baseTime
 	for _, c := range []oracle.Codec{oracle.None, oracle.Gzip, oracle.Snappy, oracle.LZ4, oracle.Zstd} {
 		for _, n := range []int{1, 50, 700} {
@@ -74,7 +75,7 @@ func fillCodecs(ctx context.Context, f *Filler) error {
 	return nil
 }
 
-// noise is incompressible, and the same in every run.
+// noise returns n incompressible bytes, which are the same in every run.
 func noise(n int) []byte {
 	r := rand.NewChaCha8([32]byte{1, byte(n)})
 	b := make([]byte, n)
@@ -82,9 +83,9 @@ func noise(n int) []byte {
 	return b
 }
 
-// fillTimestamps: small, negative and far-future ones, far apart inside a batch and falling over batches. The last
-// one lies beyond what nanoseconds in an int64 can hold (year 2262).
-func fillTimestamps(ctx context.Context, f *Filler) error {
+// writeTimestamps writes records with small, negative and far-future timestamps. The timestamps lie far apart inside a batch, and decrease
+// from some batches to the next. The highest ones lie after the year 2262, where nanoseconds overflow an int64.
+func writeTimestamps(ctx context.Context, f *Writer) error {
 	const year = 365 * 24 * 3600 * 1000
 	one := func(ts ...int64) []record {
 		var out []record
@@ -93,34 +94,34 @@ func fillTimestamps(ctx context.Context, f *Filler) error {
 		}
 		return out
 	}
-	if err := f.each(
+	if err := f.writeEach(
 		ctx, oracle.None,
 		one(0, 1, 2), one(-1000, -2, 5), one(baseTime, 1, baseTime+50*year, 3), one(baseTime),
 		one(9_000*year, 1000), one(baseTime+1), one(300_000*year), one(baseTime+2, baseTime-40*year),
 	); err != nil {
 		return err
 	}
-	return f.each(ctx, oracle.Zstd, one(baseTime+3, 8_500*year, -7), one(baseTime+4))
+	return f.writeEach(ctx, oracle.Zstd, one(baseTime+3, 8_500*year, -7), one(baseTime+4))
 }
 
-// fillLarge: records of 1 MiB and more, which neighbours of a few bytes surround.
-func fillLarge(ctx context.Context, f *Filler) error {
+// writeLarge writes records of 1 MiB and more, with records of a few bytes between them.
+func writeLarge(ctx context.Context, f *Writer) error {
 	ts := baseTime
 	for i, n := range []int{1 << 20, 10, 1 << 20, 3 << 20, 1} {
 		ts += int64(i)
-		if err := f.each(ctx, oracle.None, []record{{ts: ts, key: []byte("big"), value: noise(n)}}); err != nil {
+		if err := f.writeEach(ctx, oracle.None, []record{{ts: ts, key: []byte("big"), value: noise(n)}}); err != nil {
 			return err
 		}
 	}
-	return f.each(
+	return f.writeEach(
 		ctx, oracle.Zstd,
 		[]record{{ts: ts, key: []byte("zeros"), value: make([]byte, 2<<20)}, rec(ts, "a", "small one behind it")},
 		[]record{{ts: ts, key: []byte("noise"), value: noise(1 << 20)}},
 	)
 }
 
-// fillLogAppend: the broker's time for every record of a batch.
-func fillLogAppend(ctx context.Context, f *Filler) error {
+// writeLogAppend writes batches to a topic with LogAppendTime, where the broker's time applies to every record of a batch.
+func writeLogAppend(ctx context.Context, f *Writer) error {
 	for i, c := range []oracle.Codec{oracle.None, oracle.Gzip, oracle.Snappy, oracle.LZ4, oracle.Zstd, oracle.None} {
 		var recs []record
 		for j := range 4 {
@@ -133,8 +134,8 @@ func fillLogAppend(ctx context.Context, f *Filler) error {
 	return nil
 }
 
-// tenBatches writes batches of five records.
-func tenBatches(ctx context.Context, f *Filler) error {
+// writeTenBatches writes ten batches of five records each.
+func writeTenBatches(ctx context.Context, f *Writer) error {
 	for i := range int64(10) {
 		var recs []record
 		for j := range int64(5) {
@@ -147,24 +148,25 @@ func tenBatches(ctx context.Context, f *Filler) error {
 	return nil
 }
 
-// fillLogStart: 10 batches of 5 records; the log starts at 17, inside the batch 15…19.
-func fillLogStart(ctx context.Context, f *Filler) error {
-	if err := tenBatches(ctx, f); err != nil {
+// writeLogStart writes ten batches of five records. It then moves the log start offset to 17, which is inside the batch with the offsets 15
+// to 19.
+func writeLogStart(ctx context.Context, f *Writer) error {
+	if err := writeTenBatches(ctx, f); err != nil {
 		return err
 	}
 	return DeleteRecords(ctx, f.Cluster.Bootstrap(), f.Topic, 0, 17)
 }
 
-// fillAllDeleted: start = end = 50.
-func fillAllDeleted(ctx context.Context, f *Filler) error {
-	if err := tenBatches(ctx, f); err != nil {
+// writeAllDeleted writes 50 records and deletes them all, so that the log both starts and ends at offset 50.
+func writeAllDeleted(ctx context.Context, f *Writer) error {
+	if err := writeTenBatches(ctx, f); err != nil {
 		return err
 	}
 	return DeleteRecords(ctx, f.Cluster.Bootstrap(), f.Topic, 0, -1)
 }
 
-// fillEpochs: four leader epochs with records and one without between them.
-func fillEpochs(ctx context.Context, f *Filler) error {
+// writeEpochs writes records under four leader epochs. A fifth epoch, in the middle, has no records.
+func writeEpochs(ctx context.Context, f *Writer) error {
 	for i, n := range []int{3, 1, 0, 4, 2} {
 		if i > 0 {
 			if err := BumpEpoch(ctx, f.Cluster, f.Topic); err != nil {
@@ -173,7 +175,7 @@ func fillEpochs(ctx context.Context, f *Filler) error {
 		}
 		for j := range n {
 			ts := baseTime + int64(100*i+j)
-			if err := f.each(ctx, oracle.Codec(j%5), []record{rec(ts, "a", fmt.Sprintf("%d.%d", i, j)), rec(ts, "b", fmt.Sprintf("%d.%d", i, j))}); err != nil {
+			if err := f.writeEach(ctx, oracle.Codec(j%5), []record{rec(ts, "a", fmt.Sprintf("%d.%d", i, j)), rec(ts, "b", fmt.Sprintf("%d.%d", i, j))}); err != nil {
 				return err
 			}
 		}

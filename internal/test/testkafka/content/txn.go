@@ -14,13 +14,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// producer is a franz-go client for partition 0 of the topic: transactions and idempotent batches need one.
+// producer is a franz-go client that writes test records to partition 0 of a topic. It is used for transactions and idempotent batches,
+// which this package doesn't encode by hand.
 type producer struct {
 	*kgo.Client
 	topic string
 }
 
-func (f *Filler) producer(codec kgo.CompressionCodec, opts ...kgo.Opt) (*producer, error) {
+func (f *Writer) producer(codec kgo.CompressionCodec, opts ...kgo.Opt) (*producer, error) {
 	o := append([]kgo.Opt{
 		kgo.SeedBrokers(f.Cluster.Seeds()...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(codec), kgo.ProducerLinger(30 * time.Millisecond),
@@ -32,7 +33,7 @@ func (f *Filler) producer(codec kgo.CompressionCodec, opts ...kgo.Opt) (*produce
 	return &producer{cl, f.Topic}, nil
 }
 
-// put writes "key=value" records as one batch; the value "null" is null.
+// put writes one batch with a record for each "key=value". The value "null" makes a tombstone.
 func (p *producer) put(ctx context.Context, kvs ...string) error {
 	var rs []*kgo.Record
 	for _, kv := range kvs {
@@ -46,7 +47,7 @@ func (p *producer) put(ctx context.Context, kvs ...string) error {
 	return p.ProduceSync(ctx, rs...).FirstErr()
 }
 
-// step is one action of a scenario.
+// step is one action, such as a write or a commit, in a script that fills a test topic with transactions or compacted records.
 type step func(context.Context) error
 
 func run(ctx context.Context, steps ...step) error {
@@ -68,8 +69,8 @@ func (p *producer) puts(kvs ...string) step {
 	return func(ctx context.Context) error { return p.put(ctx, kvs...) }
 }
 
-// fillTransactions: committed, aborted and interleaved ones, around records outside of any.
-func fillTransactions(ctx context.Context, f *Filler) error {
+// writeTransactions writes committed, aborted and interleaved transactions, mixed with non-transactional records.
+func writeTransactions(ctx context.Context, f *Writer) error {
 	var ps []*producer
 	for i := range 4 {
 		opts := []kgo.Opt{kgo.DisableIdempotentWrite()}
@@ -93,13 +94,13 @@ func fillTransactions(ctx context.Context, f *Filler) error {
 		plain.puts("n=0", "n=1"),
 		a.begin(), a.puts("a=committed", "a=2"), a.end(commit),
 		b.begin(), b.puts("b=aborted", "b=2"), b.puts("b=3"), b.end(abort),
-		// b aborts around c's commit; the plain record is outside of both.
+		// b's aborted transaction encloses c's committed transaction. The plain record belongs to neither.
 		b.begin(), b.puts("b=x1"), c.begin(), c.puts("c=d1"), plain.puts("n=2"),
 		b.puts("b=x2"), c.puts("c=d2"), c.end(commit), b.puts("b=x3"), b.end(abort),
-		// a commits around b's abort, and c's two transactions follow each other without a gap.
+		// a's committed transaction encloses b's aborted transaction. Then c's two transactions follow each other without a gap.
 		a.begin(), a.puts("a=y1"), b.begin(), b.puts("b=z1", "b=z2"), b.end(abort), a.puts("a=y2"), a.end(commit),
 		c.begin(), c.puts("c=e1"), c.end(abort), c.begin(), c.puts("c=e2"), c.end(commit),
-		// Aborted records are the last data of the log, and a marker its last batch.
+		// The log's last records are aborted, and its last batch is a transaction marker.
 		plain.puts("n=3"), b.begin(), b.puts("b=last"), b.end(abort),
 	); err != nil {
 		return err
@@ -107,15 +108,15 @@ func fillTransactions(ctx context.Context, f *Filler) error {
 	return WaitDecided(ctx, f.Cluster.Bootstrap(), f.Topic, 0)
 }
 
-// WaitDecided waits until no transaction is open in a partition: the coordinator answers before its markers are in
-// the log.
+// WaitDecided waits until no transaction is open in a partition. The wait is needed because the coordinator responds before its markers are
+// in the log.
 func WaitDecided(ctx context.Context, bootstrap, topic string, partition int32) error {
 	return await.Poll{Every: 20 * time.Millisecond}.For(ctx, func(ctx context.Context) error {
 		var ends [2]int64
 		for i, iso := range []oracle.Isolation{oracle.ReadCommitted, oracle.ReadUncommitted} {
 			o, err := oracle.ListOffset(ctx, bootstrap, topic, partition, iso, oracle.Latest)
 			if err != nil {
-				return await.Hopeless(err)
+				return await.Permanent(err)
 			}
 			ends[i] = o.Offset
 		}
@@ -126,9 +127,10 @@ func WaitDecided(ctx context.Context, bootstrap, topic string, partition int32) 
 	})
 }
 
-// OpenTransaction begins a transaction on the topic, writes into it and leaves it open: the last stable offset
-// stays behind. The result ends it and waits until it is decided in the log (no other may be open).
-func (f *Filler) OpenTransaction(ctx context.Context, kvs ...string) (end func(ctx context.Context, commit bool) error, err error) {
+// OpenTransaction begins a transaction, writes records to the topic, and leaves the transaction open, so that the last stable offset stops
+// advancing. The returned function ends the transaction, and waits until the marker is in the log. No other transaction may be open in the
+// partition at that time.
+func (f *Writer) OpenTransaction(ctx context.Context, kvs ...string) (end func(ctx context.Context, commit bool) error, err error) {
 	p, err := f.producer(kgo.NoCompression(), kgo.TransactionalID(fmt.Sprintf("%s-open-%d", f.Topic, time.Now().UnixNano())))
 	if err != nil {
 		return nil, err
@@ -146,8 +148,8 @@ func (f *Filler) OpenTransaction(ctx context.Context, kvs ...string) (end func(c
 	}, nil
 }
 
-// fillCompacted: every kind of hole that the cleaner leaves. It returns when the cleaner has passed.
-func fillCompacted(ctx context.Context, f *Filler) error {
+// writeCompacted writes records so that compaction leaves every kind of hole. It returns when the log cleaner has compacted the topic.
+func writeCompacted(ctx context.Context, f *Writer) error {
 	var err error
 	mk := func(codec kgo.CompressionCodec, opts ...kgo.Opt) *producer {
 		if err != nil {
@@ -173,12 +175,12 @@ func fillCompacted(ctx context.Context, f *Filler) error {
 	a, b := strings.Repeat("a", 200), strings.Repeat("b", 200)
 	err = run(
 		ctx,
-		plain.puts("k0=a0", "k1=a1"), // vanishes: a hole at the start of the log
+		plain.puts("k0=a0", "k1=a1"), // is removed, which leaves a hole at the start of the log
 		plain.puts("k1=b1", "k2=b2", "k3=b3", "k4=b4", "k5=b5"),
-		plain.puts("k5=c5"),                   // vanishes: a hole between batches
-		plain.puts("k0=c0", "k2=c2", "k6=c6"), // keeps some
-		id1.puts("x1=i1", "x2=i1"),            // an idempotent producer's batch that is not its last: vanishes
-		id1.puts("x1=i2", "x2=i2"),            // and its last one: stays as an empty batch
+		plain.puts("k5=c5"),                   // is removed, which leaves a hole between batches
+		plain.puts("k0=c0", "k2=c2", "k6=c6"), // keeps some of its records
+		id1.puts("x1=i1", "x2=i1"),            // is removed, because it isn't the idempotent producer's last batch
+		id1.puts("x1=i2", "x2=i2"),            // stays as an empty batch, because it is the producer's last
 		id2.puts("x1=j1", "x2=j2"),
 		gz.puts("g1="+a, "g2="+a, "g3="+a, "g4="+a), // compressed, with holes
 		gz.puts("g2="+b, "g4="+b),
@@ -194,10 +196,10 @@ func fillCompacted(ctx context.Context, f *Filler) error {
 	return f.waitCleaned(ctx)
 }
 
-// waitCleaned waits until the raw log has a batch with holes and an emptied one. The cleaner leaves the active
-// segment alone, and a segment rolls only at an append that is late enough (segment.ms): so records are added.
-// Then the cleaner is kept off, so that every later reader sees the same log.
-func (f *Filler) waitCleaned(ctx context.Context) error {
+// waitCleaned waits until the log has both a batch with holes and an empty batch. Meanwhile it appends records, because the log cleaner
+// skips the active segment, and a segment rolls only at an append after segment.ms. Finally it stops further compaction, so that every
+// later reader sees the same log.
+func (f *Writer) waitCleaned(ctx context.Context) error {
 	frozen := false
 	var before []oracle.Batch
 	for i := 0; ; i++ {
@@ -209,7 +211,7 @@ func (f *Filler) waitCleaned(ctx context.Context) error {
 		switch {
 		case frozen && reflect.DeepEqual(before, batches):
 			return nil
-		case frozen: // a pass that had begun before
+		case frozen: // a compaction that began earlier may still be running
 		case holes && empty:
 			if err := SetConfig(ctx, f.Cluster.Bootstrap(), f.Topic, "min.compaction.lag.ms", "604800000"); err != nil {
 				return err
@@ -229,7 +231,7 @@ func (f *Filler) waitCleaned(ctx context.Context) error {
 	}
 }
 
-// Cleaned says whether the log cleaner left a batch with holes, and one without records.
+// Cleaned reports whether the log cleaner has left a batch with holes, and whether it has left a batch without records.
 func Cleaned(batches []oracle.Batch) (holes, empty bool) {
 	for _, b := range batches {
 		if b.Control() {

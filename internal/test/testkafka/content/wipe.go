@@ -13,13 +13,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/await"
 )
 
-// Wipe deletes a cluster's groups, and all topics but Kafka's own. It waits for members that are gone without leaving.
-// Transactional ids, ACLs and the brokers' configs stay.
+// Wipe deletes a cluster's groups, and all topics except Kafka's internal topics. If a group still has members that died without leaving,
+// Wipe waits until they time out. Transactional ids, ACLs and the brokers' configs are not deleted.
 func Wipe(ctx context.Context, bootstrap string) error {
 	return await.Poll{Every: 100 * time.Millisecond, Limit: 20 * time.Second}.For(ctx, func(ctx context.Context) error {
-		adm, err := kadm.NewOptClient(kgo.SeedBrokers(seeds(bootstrap)...)) // a new one has cached no metadata
+		adm, err := kadm.NewOptClient(kgo.SeedBrokers(seeds(bootstrap)...)) // a new client has no cached metadata
 		if err != nil {
-			return await.Hopeless(err)
+			return await.Permanent(err)
 		}
 		defer adm.Close()
 		listed, topicsErr := adm.ListTopics(ctx)

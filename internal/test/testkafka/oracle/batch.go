@@ -14,7 +14,7 @@ import (
 	"github.com/pierrec/lz4/v4"
 )
 
-// Codec is a batch's compression, by its number in the attributes.
+// Codec is the compression codec of a Kafka record batch, as numbered in the batch's attributes.
 type Codec int16
 
 // The five codecs of the v2 batch format.
@@ -26,7 +26,7 @@ const (
 	Zstd
 )
 
-// Batch is the header of a v2 record batch, with the records' bytes as they were on the wire.
+// Batch is a Kafka v2 record batch as a test has read it from a broker: the decoded header, and the records' raw bytes.
 type Batch struct {
 	Base          int64
 	Epoch         int32
@@ -43,25 +43,25 @@ type Batch struct {
 
 const batchHeader = 61
 
-// Codec is the compression of the records.
+// Codec returns the compression codec of the records.
 func (b Batch) Codec() Codec { return Codec(b.Attributes & 7) }
 
-// LogAppend says that the batch's maximum timestamp stands for every record.
+// LogAppend reports whether the batch has LogAppendTime, so that its maximum timestamp applies to every record.
 func (b Batch) LogAppend() bool { return b.Attributes&8 != 0 }
 
-// Transactional says that the batch belongs to a transaction.
+// Transactional reports whether the batch belongs to a transaction.
 func (b Batch) Transactional() bool { return b.Attributes&16 != 0 }
 
-// Control says that the batch holds a transaction marker.
+// Control reports whether the batch holds a transaction marker.
 func (b Batch) Control() bool { return b.Attributes&32 != 0 }
 
-// DeleteHorizon says that the base timestamp is the time after which tombstones go.
+// DeleteHorizon reports whether the base timestamp is the time after which the log cleaner may remove tombstones.
 func (b Batch) DeleteHorizon() bool { return b.Attributes&64 != 0 }
 
-// Next is the offset after the batch.
+// Next returns the offset after the batch.
 func (b Batch) Next() int64 { return b.Base + int64(b.LastDelta) + 1 }
 
-// String is one line for messages.
+// String describes the batch's header in one line.
 func (b Batch) String() string {
 	return fmt.Sprintf("{base=%d lastDelta=%d n=%d e%d attr=%#x pid=%d/%d seq=%d}", b.Base, b.LastDelta, b.Count, b.Epoch, b.Attributes,
 		b.ProducerID, b.ProducerEpoch, b.Sequence)
@@ -69,7 +69,7 @@ func (b Batch) String() string {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ParseBatches reads the whole batches in b; a partial one at its end is left out. The CRC is checked.
+// ParseBatches parses the complete batches in b, and checks their CRCs. It ignores a partial batch at the end.
 func ParseBatches(b []byte) ([]Batch, error) {
 	var out []Batch
 	for len(b) >= batchHeader {
@@ -134,8 +134,7 @@ func (b Batch) Recs(partition int32) ([]Rec, error) {
 	return out, nil
 }
 
-// AbortMarker says whether a control batch ends its transaction by an abort. A marker whose record was cleaned away
-// ends nothing.
+// AbortMarker reports whether a control batch is an abort marker. It returns false if the log cleaner has removed the marker's record.
 func (b Batch) AbortMarker() (bool, error) {
 	recs, err := b.Recs(0)
 	if err != nil || len(recs) == 0 {
@@ -149,6 +148,7 @@ func (b Batch) AbortMarker() (bool, error) {
 
 var errShort = errors.New("record ends early")
 
+// reader decodes the varints and byte strings of Kafka records from a buffer, and remembers if the buffer was too short.
 type reader struct {
 	b   []byte
 	err error
@@ -185,7 +185,7 @@ func (r *reader) bytes() []byte {
 	return r.take(n)
 }
 
-// Decompress undoes a codec as Kafka's clients write it.
+// Decompress decompresses a batch's records, in the formats that Kafka's clients write.
 func Decompress(c Codec, b []byte) ([]byte, error) {
 	switch c {
 	case None:
@@ -213,7 +213,7 @@ func Decompress(c Codec, b []byte) ([]byte, error) {
 
 var xerial = []byte{0x82, 'S', 'N', 'A', 'P', 'P', 'Y', 0}
 
-// unsnappy reads both forms in use: raw blocks, and Java's framing (16-byte header, then length-prefixed blocks).
+// unsnappy decompresses both of the snappy formats in use: a raw block, and Java's framing (a 16-byte header, then length-prefixed blocks).
 func unsnappy(b []byte) ([]byte, error) {
 	if !bytes.HasPrefix(b, xerial) {
 		return s2.Decode(nil, b)
@@ -233,7 +233,7 @@ func unsnappy(b []byte) ([]byte, error) {
 	return out, nil
 }
 
-// Compress applies a codec. Snappy is written as one raw block, as librdkafka and franz-go do.
+// Compress compresses a batch's records. It writes snappy as one raw block, as librdkafka and franz-go do.
 func Compress(c Codec, b []byte) ([]byte, error) {
 	var buf bytes.Buffer
 	var w io.WriteCloser

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Isolation is a reader's isolation level, by its number on the wire.
+// Isolation is a Kafka consumer's isolation level, with the value that it has in Fetch and ListOffsets requests.
 type Isolation int8
 
 // The isolation levels.
@@ -19,7 +19,7 @@ const (
 	ReadCommitted
 )
 
-// String is the name that clients' settings use.
+// String returns the level's name as it is written in clients' settings.
 func (i Isolation) String() string {
 	if i == ReadCommitted {
 		return "read_committed"
@@ -33,13 +33,13 @@ const (
 	Earliest int64 = -2
 )
 
-// Offset is an answer of ListOffsets.
+// Offset is one partition's result in a ListOffsets response: an offset with its timestamp and leader epoch.
 type Offset struct {
 	Offset, Timestamp int64
 	LeaderEpoch       int32
 }
 
-// ListOffset asks a partition's leader for one timestamp.
+// ListOffset sends ListOffsets for one timestamp to a partition's leader.
 func ListOffset(ctx context.Context, bootstrap, topic string, partition int32, iso Isolation, ts int64) (Offset, error) {
 	var out Offset
 	err := Retry(ctx, func() error {
@@ -80,8 +80,8 @@ func listOffset(ctx context.Context, c *Conn, topic string, partition int32, iso
 	return Offset{Offset: a.Offset, Timestamp: a.Timestamp, LeaderEpoch: a.LeaderEpoch}, nil
 }
 
-// Retry calls f again, a little later each time, while its error is one that Kafka clients retry; for half a minute at
-// most, as leaders take a while to be elected on a busy machine.
+// Retry calls f again, with growing pauses, while f returns an error that Kafka clients retry. It gives up after about half a minute. The
+// limit is that long because electing a leader can be slow on a busy machine.
 func Retry(ctx context.Context, f func() error) error {
 	wait := 50 * time.Millisecond
 	for try := 0; ; try++ {
@@ -98,9 +98,9 @@ func Retry(ctx context.Context, f func() error) error {
 	}
 }
 
-// Dump is a partition from its earliest to its latest offset at that level (the last stable one for
-// ReadCommitted), as a correct consumer shows it: records below the log start are cut off a batch, control records
-// are left out, and with ReadCommitted aborted ones too.
+// Dump returns all records of a partition as a correct consumer with the given isolation level gets them. It reads from the log start
+// offset to the high watermark, or to the last stable offset with ReadCommitted. It omits records below the log start offset, control
+// records and, with ReadCommitted, aborted records.
 func Dump(ctx context.Context, bootstrap, topic string, partition int32, iso Isolation) ([]Rec, error) {
 	var recs []Rec
 	err := read(ctx, bootstrap, topic, partition, iso, func() { recs = nil }, func(b Batch, start int64, aborted bool) error {
@@ -114,7 +114,7 @@ func Dump(ctx context.Context, bootstrap, topic string, partition int32, iso Iso
 	return recs, err
 }
 
-// Batches is every batch of a partition, control and aborted ones included, from the first to the high watermark.
+// Batches returns every batch of a partition up to the high watermark, including control batches and aborted batches.
 func Batches(ctx context.Context, bootstrap, topic string, partition int32) ([]Batch, error) {
 	var out []Batch
 	err := read(ctx, bootstrap, topic, partition, ReadUncommitted, func() { out = nil }, func(b Batch, _ int64, _ bool) error {
@@ -124,7 +124,7 @@ func Batches(ctx context.Context, bootstrap, topic string, partition int32) ([]B
 	return out, err
 }
 
-// read walks the batches; reset is called before each attempt.
+// read calls each for every batch of a partition. It starts over after a retriable error, and calls reset before each try.
 func read(ctx context.Context, bootstrap, topic string, partition int32, iso Isolation, reset func(),
 	each func(b Batch, start int64, aborted bool) error,
 ) error {
@@ -156,7 +156,7 @@ func readOnce(ctx context.Context, bootstrap, topic string, partition int32, iso
 		if err != nil {
 			return err
 		}
-		if err := w.answer(p); err != nil {
+		if err := w.handleResponse(p); err != nil {
 			return fmt.Errorf("oracle: %s-%d at %d: %w", topic, partition, w.pos, err)
 		}
 		if err := ctx.Err(); err != nil {
@@ -166,7 +166,7 @@ func readOnce(ctx context.Context, bootstrap, topic string, partition int32, iso
 	return nil
 }
 
-// Fetch is one fetch of one partition without a session (v12), 8 MiB and 500 ms at most.
+// Fetch sends one Fetch request (v12, without a session) for one partition. The request asks for at most 8 MiB, and waits at most 500 ms.
 func Fetch(
 	ctx context.Context,
 	c *Conn,
@@ -210,8 +210,8 @@ func Fetch(
 	return a, nil
 }
 
-// walker follows the aborted transactions as a consumer does: a producer is in one from the first offset that the
-// answer lists for it to its next abort marker.
+// walker is a test's cursor over the batches in one partition's Fetch responses. It finds the aborted batches as a consumer does: a
+// producer's aborted transaction lasts from the first offset that the response lists for it to the producer's next abort marker.
 type walker struct {
 	start, pos, end int64
 	iso             Isolation
@@ -219,7 +219,7 @@ type walker struct {
 	each            func(b Batch, start int64, aborted bool) error
 }
 
-func (w *walker) answer(p kmsg.FetchResponseTopicPartition) error {
+func (w *walker) handleResponse(p kmsg.FetchResponseTopicPartition) error {
 	batches, err := ParseBatches(p.RecordBatches)
 	if err != nil {
 		return err
@@ -259,10 +259,10 @@ func (w *walker) answer(p kmsg.FetchResponseTopicPartition) error {
 	return nil
 }
 
-// LiveEnd is where the log ends for who mirrors only what read_committed readers get: the end of the last batch
-// below the last stable offset that is neither a control batch nor aborted nor emptied; the log's start when there
-// is none.
-func LiveEnd(ctx context.Context, bootstrap, topic string, partition int32) (int64, error) {
+// VisibleEnd returns the offset at which a copy of the partition would end if it had only the records that read_committed consumers get.
+// This is the end of the last batch below the last stable offset that is not a control batch, not aborted and not empty. If there is no
+// such batch, VisibleEnd returns the log start offset.
+func VisibleEnd(ctx context.Context, bootstrap, topic string, partition int32) (int64, error) {
 	first, err := ListOffset(ctx, bootstrap, topic, partition, ReadCommitted, Earliest)
 	if err != nil {
 		return 0, err

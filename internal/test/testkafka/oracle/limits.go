@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// WithinLimits checks the size of an answer to a Fetch that names all its partitions. Only the answer's first batch may exceed
-// the limit of its partition or that of the request (KIP-74).
+// WithinLimits checks that a Fetch response respects the request's limits in bytes. The request must list all its partitions. Only the
+// response's first batch may exceed the partition's limit or the request's limit (KIP-74).
 func WithinLimits(q *kmsg.FetchRequest, r *kmsg.FetchResponse) error {
 	total := 0
 	for _, t := range r.Topics {

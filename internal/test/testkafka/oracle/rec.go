@@ -14,26 +14,26 @@ const (
 	LogAppendTime = "LogAppendTime"
 )
 
-// Rec is a record as a reader of one partition sees it; the JSON form is what every black-box client prints, one
-// a line. A null key, value or header value is nil (null), an empty one is not.
+// Rec is a Kafka record as a consumer gets it, in the form in which tests compare the results of different clients. Every client program of
+// the tests prints it as one line of JSON. A null key, value or header value is nil, and differs from an empty one.
 type Rec struct {
 	Partition     int32    `json:"partition"`
 	Offset        int64    `json:"offset"`
-	LeaderEpoch   int32    `json:"leaderEpoch"` // -1: the client doesn't tell
-	Timestamp     int64    `json:"timestamp"`   // ms
+	LeaderEpoch   int32    `json:"leaderEpoch"` // -1 if the client doesn't report it
+	Timestamp     int64    `json:"timestamp"`   // in milliseconds
 	TimestampType string   `json:"timestampType"`
 	Key           []byte   `json:"key"`
 	Value         []byte   `json:"value"`
 	Headers       []Header `json:"headers"`
 }
 
-// Header is a record header. Kafka allows no null header key.
+// Header is a header of a Kafka record that a test has read. Its key is a string, because Kafka allows no null header key.
 type Header struct {
 	Key   string `json:"k"`
 	Value []byte `json:"v"`
 }
 
-// String is a short form for messages: long keys and values are cut.
+// String returns a short description for messages, in which long keys and values are shortened.
 func (r Rec) String() string {
 	var h []string
 	for _, x := range r.Headers {
@@ -63,7 +63,7 @@ func ParseLine(line []byte) (Rec, error) {
 	return r, nil
 }
 
-// Equal compares everything, null and empty told apart.
+// Equal reports whether all fields are equal. Null and empty count as different.
 func (r Rec) Equal(o Rec) bool {
 	return r.Partition == o.Partition && r.Offset == o.Offset && r.LeaderEpoch == o.LeaderEpoch && r.Timestamp == o.Timestamp &&
 		r.TimestampType == o.TimestampType && same(r.Key, o.Key) && same(r.Value, o.Value) &&
@@ -72,7 +72,7 @@ func (r Rec) Equal(o Rec) bool {
 
 func same(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// Diff says how got differs from want: "" when equal, else the counts and the first differences.
+// Diff describes how got differs from want, with the numbers of records and the first differences. It returns "" if they are equal.
 func Diff(want, got []Rec) string {
 	const most = 5
 	var out []string
