@@ -92,15 +92,15 @@ func readMirrorWithFranz(t *testing.T, seeds []string) {
 			h.Append(1+i%4, int64(i%3))
 			switch {
 			case i%7 == 3:
-				h.Foreign(3)
+				h.WriteDirectly(3)
 			case i%11 == 5:
 				h.AppendHoles(1, 6, 1, 4)
 			case i%13 == 7:
-				h.Src++
+				h.SourceEpoch++
 				h.TakeOver()
 			case i == 30:
-				h.Src++
-				h.Cut(h.Bases()[len(h.Bases())-4])
+				h.SourceEpoch++
+				h.Truncate(h.TruncationPoints()[len(h.TruncationPoints())-4])
 			}
 		}
 	})
@@ -113,11 +113,11 @@ func readMirrorWithFranz(t *testing.T, seeds []string) {
 	}
 	end := h.End()
 	for _, level := range []kgo.IsolationLevel{kgo.ReadUncommitted(), kgo.ReadCommitted()} {
-		for _, from := range []int64{0, h.Live[len(h.Live)/2].V, h.Live[len(h.Live)-1].V} {
-			var want, got []proxytest.LiveRecord
-			for _, r := range h.Live {
+		for _, from := range []int64{0, h.Visible[len(h.Visible)/2].V, h.Visible[len(h.Visible)-1].V} {
+			var want, got []proxytest.VisibleRecord
+			for _, r := range h.Visible {
 				if r.V >= from {
-					want = append(want, proxytest.LiveRecord{V: r.V, Epoch: r.Epoch, Time: r.Time, Value: r.Value})
+					want = append(want, proxytest.VisibleRecord{V: r.V, Epoch: r.Epoch, Time: r.Time, Value: r.Value})
 				}
 			}
 			cl := client(kgo.FetchIsolationLevel(level), kgo.FetchMaxPartitionBytes(300),
@@ -128,7 +128,7 @@ func readMirrorWithFranz(t *testing.T, seeds []string) {
 				fs := cl.PollFetches(ctx)
 				require.NoError(t, fs.Err())
 				fs.EachRecord(func(r *kgo.Record) {
-					got = append(got, proxytest.LiveRecord{
+					got = append(got, proxytest.VisibleRecord{
 						V:     r.Offset,
 						Epoch: r.LeaderEpoch,
 						Time:  r.Timestamp.UnixMilli(),

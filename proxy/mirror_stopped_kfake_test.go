@@ -44,12 +44,12 @@ func writeStoppedWithFranz(t *testing.T, seeds []string, others func(ctx context
 			h.Time = time.Now().UnixMilli()
 			h.Append(1+i%4, int64(i%3))
 			if i == 6 {
-				h.Src++
-				h.Cut(h.Bases()[3])
-				h.Foreign(2)
+				h.SourceEpoch++
+				h.Truncate(h.TruncationPoints()[3])
+				h.WriteDirectly(2)
 			}
 		}
-		h.Stop(1, 50)
+		h.FailOverLegacy(1, 50)
 	})
 	lmo := h.Log.Open().VStart
 	shown := h.Part.Epoch + h.Log.Bump
@@ -153,7 +153,7 @@ func writeStoppedWithFranz(t *testing.T, seeds []string, others func(ctx context
 		}
 		cl.Close()
 		require.Equal(t, level.want, got)
-		require.Equal(t, len(h.Live), mirrored)
+		require.Equal(t, len(h.Visible), mirrored)
 	}
 
 	last := all[len(all)-1].offset

@@ -26,7 +26,7 @@ import (
 
 // testPatience bounds waits for what must happen; no test asserts how long
 // something took.
-const testPatience = proxytest.Patience
+const testPatience = proxytest.WaitLimit
 
 // testProxy runs a Proxy whose clients are connected to broker, whatever
 // address they ask for.

@@ -88,7 +88,7 @@ func (s *simServer) answer(req kmsg.Request) kmsg.Response {
 	case *kmsg.HeartbeatRequest:
 		return req.ResponseKind()
 	}
-	return s.sim.Answer(req)
+	return s.sim.Respond(req)
 }
 
 // healthy runs one client that asks all the time and gets the same answers;
@@ -202,7 +202,7 @@ func TestNonsenseToHandlers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b, _ := start(t)
-			id := b.ID("m", 9)
+			id := b.SetTopicID("m", 9)
 			proxytest.NewAdminBroker(t, b.Broker)
 			handler := liveHandlers(b)
 			srv := &simServer{t: t, sim: b.Broker}
@@ -325,7 +325,7 @@ func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
 func TestClientClosesInHandledRequests(t *testing.T) {
 	proxytest.LeakCheck(t)
 	b, _ := proxytest.Mirroring(t)
-	id := b.ID("m", 9)
+	id := b.SetTopicID("m", 9)
 	handler := liveHandlers(b)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		if got, _ := io.ReadAll(c); len(got) > 0 {

@@ -1,7 +1,6 @@
-// Command benchgate runs the micro-benchmarks of the hot paths and compares them
-// with limits.txt: allocations per operation, and ratios between two benchmarks
-// of the same run. Never times: those say more about the machine than about the
-// code.
+// Command benchgate runs the micro-benchmarks of the hot paths, and compares the results with limits.txt. That file limits the allocations
+// per operation, and the ratios between the times of two benchmarks in the same run. It never limits absolute times, because they depend
+// more on the machine than on the code.
 package main
 
 import (
@@ -35,7 +34,7 @@ func main() {
 }
 
 func run(ctx context.Context, w io.Writer) error {
-	rules, err := parse(strings.NewReader(limits))
+	rules, err := parseRules(strings.NewReader(limits))
 	if err != nil {
 		return err
 	}
@@ -46,25 +45,27 @@ func run(ctx context.Context, w io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("go test -bench: %w\n%s", err, out)
 	}
-	got, err := read(bytes.NewReader(out))
+	got, err := parseResults(bytes.NewReader(out))
 	if err != nil {
 		return err
 	}
 	return rules.check(got, w)
 }
 
-// rule is a line of limits.txt: allocs NAME MAX, or ratio NAME OTHER MAX.
+// rule is one limit that a micro-benchmark must meet, parsed from a line of limits.txt. "allocs NAME MAX" limits a benchmark's allocations,
+// and "ratio NAME OTHER MAX" limits the ratio between the times of two benchmarks.
 type rule struct {
 	kind, name, other string
-	most              float64
+	limit             float64
 }
 
+// ruleSet is the parsed content of limits.txt: the packages whose micro-benchmarks are run, and the limits that the results must meet.
 type ruleSet struct {
 	packages []string
 	rules    []rule
 }
 
-func parse(r io.Reader) (s ruleSet, err error) {
+func parseRules(r io.Reader) (s ruleSet, err error) {
 	in := bufio.NewScanner(r)
 	for n := 1; in.Scan(); n++ {
 		text, _, _ := strings.Cut(in.Text(), "#")
@@ -85,7 +86,7 @@ func parse(r io.Reader) (s ruleSet, err error) {
 		default:
 			return s, fmt.Errorf("limits.txt:%d: %q is none of: packages P..., allocs NAME MAX, ratio NAME OTHER MAX", n, in.Text())
 		}
-		x.most, err = strconv.ParseFloat(f[len(f)-1], 64)
+		x.limit, err = strconv.ParseFloat(f[len(f)-1], 64)
 		if err != nil {
 			return s, fmt.Errorf("limits.txt:%d: %w", n, err)
 		}
@@ -97,7 +98,7 @@ func parse(r io.Reader) (s ruleSet, err error) {
 	return s, in.Err()
 }
 
-// pattern matches the benchmarks named, whole ones with all their parts.
+// pattern returns the value for the flag -bench. It matches each top-level benchmark that a rule names, with all its sub-benchmarks.
 func (s ruleSet) pattern() string {
 	var names []string
 	for _, r := range s.rules {
@@ -110,12 +111,12 @@ func (s ruleSet) pattern() string {
 	return "^Benchmark(" + strings.Join(names, "|") + ")$"
 }
 
-// result is the best of a benchmark's repetitions.
+// result holds a benchmark's allocations and seconds per operation. Each is the lowest value among the benchmark's repetitions.
 type result struct{ allocs, seconds float64 }
 
-// read takes the output of go test -bench; names are without "Benchmark" and
-// the number of processors.
-func read(r io.Reader) (map[string]result, error) {
+// parseResults parses the output of go test -bench, and returns the results by benchmark name. The names have neither the prefix
+// "Benchmark" nor the suffix with the number of processors.
+func parseResults(r io.Reader) (map[string]result, error) {
 	in := benchfmt.NewReader(r, "go test -bench")
 	got := map[string]result{}
 	for in.Scan() {
@@ -140,8 +141,7 @@ func read(r io.Reader) (map[string]result, error) {
 	return got, in.Err()
 }
 
-// check prints each limit with what was measured; an error when one is broken,
-// or its benchmark is gone.
+// check prints each limit with the measured value. It returns an error if a limit is exceeded, or if a limit's benchmark no longer exists.
 func (s ruleSet) check(got map[string]result, w io.Writer) error {
 	bad := 0
 	for _, r := range s.rules {
@@ -160,11 +160,11 @@ func (s ruleSet) check(got map[string]result, w io.Writer) error {
 			what = fmt.Sprintf("%s : %s", r.name, r.other)
 		}
 		word := "ok   "
-		if value > r.most {
+		if value > r.limit {
 			word = "ABOVE"
 			bad++
 		}
-		fmt.Fprintf(w, "%s %-70s %8.3g (limit %g)\n", word, what, value, r.most)
+		fmt.Fprintf(w, "%s %-70s %8.3g (limit %g)\n", word, what, value, r.limit)
 	}
 	if bad > 0 {
 		return fmt.Errorf("%d limits of internal/gen/benchgate/limits.txt are broken", bad)

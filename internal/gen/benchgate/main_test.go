@@ -17,7 +17,7 @@ PASS
 `
 
 func TestCheck(t *testing.T) {
-	got, err := read(strings.NewReader(output))
+	got, err := parseResults(strings.NewReader(output))
 	require.NoError(t, err)
 	require.Len(t, got, 2)
 	for text, want := range map[string]string{
@@ -28,7 +28,7 @@ func TestCheck(t *testing.T) {
 		"allocs Batch/renamed 1":                           "GONE",
 		"ratio Batch/stamp/1KiB Batch/renamed 1  # a note": "GONE",
 	} {
-		s, err := parse(strings.NewReader(text))
+		s, err := parseRules(strings.NewReader(text))
 		require.NoError(t, err)
 		var out bytes.Buffer
 		err = s.check(got, &out)
@@ -38,12 +38,12 @@ func TestCheck(t *testing.T) {
 }
 
 func TestParse(t *testing.T) {
-	s, err := parse(strings.NewReader(limits))
+	s, err := parseRules(strings.NewReader(limits))
 	require.NoError(t, err)
 	require.NotEmpty(t, s.packages)
 	require.Contains(t, s.pattern(), "Batch|")
 	for _, bad := range []string{"allocs X", "ratio A 1", "allocs X many", "times X 1", ""} {
-		_, err := parse(strings.NewReader(bad))
+		_, err := parseRules(strings.NewReader(bad))
 		require.Error(t, err, bad)
 	}
 }

@@ -6,21 +6,23 @@ import (
 	"go/token"
 )
 
-// maxMixedTerms is how many terms a condition may have if it uses both && and ||. A plain list has no limit.
+// maxMixedTerms is how many terms a condition may have if it uses both && and ||. A condition with only one of these operators has no
+// limit.
 const maxMixedTerms = 3
 
-// condition is an expression of && and ||, taken apart.
+// condition summarises one boolean expression in Go source code: which of && and || it uses, and how many terms it has. The linter uses it
+// to find conditions that are hard to read.
 type condition struct {
 	operators map[token.Token]bool
 	terms     int
-	// bare says that only Go's precedence decides what belongs together.
-	bare bool
+	// needsParens is set if && and || meet without parentheses, so that only Go's precedence groups the terms.
+	needsParens bool
 }
 
-// tangledConditions finds the conditions that mix && and || without parentheses, or in too many terms.
+// tangledConditions finds the conditions that mix && and ||, and either lack parentheses or have too many terms.
 func tangledConditions(file *ast.File) []finding {
 	var found []finding
-	parts := map[ast.Expr]bool{} // of conditions that were judged as a whole
+	parts := map[ast.Expr]bool{} // the subexpressions of conditions that have already been checked
 	for node := range ast.Preorder(file) {
 		whole, ok := logical(node)
 		if !ok || parts[whole] {
@@ -33,14 +35,14 @@ func tangledConditions(file *ast.File) []finding {
 		case len(c.operators) > 1 && c.terms > maxMixedTerms:
 			message := fmt.Sprintf("this condition mixes && and || in %d terms: give each reason its own branch or name", c.terms)
 			found = append(found, finding{whole.Pos(), message})
-		case c.bare:
+		case c.needsParens:
 			found = append(found, finding{whole.Pos(), "this condition mixes && and ||: put parentheses around what belongs together"})
 		}
 	}
 	return found
 }
 
-// add counts an operand and all that it consists of, and enters its && and || in parts.
+// add counts the terms and operators of an operand, recursively. It adds each && and || expression that it visits to parts.
 func (c *condition) add(operand ast.Expr, parts map[ast.Expr]bool) {
 	inner := ast.Unparen(operand)
 	if negation, ok := inner.(*ast.UnaryExpr); ok && negation.Op == token.NOT {
@@ -56,13 +58,13 @@ func (c *condition) add(operand ast.Expr, parts map[ast.Expr]bool) {
 	c.operators[both.Op] = true
 	for _, side := range []ast.Expr{both.X, both.Y} {
 		if next, ok := logical(side); ok && next.Op != both.Op {
-			c.bare = true
+			c.needsParens = true
 		}
 		c.add(side, parts)
 	}
 }
 
-// logical returns the node if it is an && or an || without parentheses around it.
+// logical returns the node as a binary expression, and reports whether it is an && or || expression. It doesn't look inside parentheses.
 func logical(node ast.Node) (*ast.BinaryExpr, bool) {
 	both, ok := node.(*ast.BinaryExpr)
 	if !ok {

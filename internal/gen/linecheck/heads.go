@@ -5,8 +5,9 @@ import (
 	"go/token"
 )
 
-// hiddenStatements finds the heads of ifs and switches that do more than declare what their conditions test. A reader
-// takes `if err = all.Wait(); a.seats != nil` for a check of the error, and overlooks the step in `if a.flush(); done`.
+// hiddenStatements finds each if and switch whose init statement does anything other than declare the variables that its condition tests.
+// Such code misleads: `if err = all.Wait(); a.seats != nil` looks like a check of the error, and the call in `if a.flush(); done` is easy
+// to overlook.
 func hiddenStatements(file *ast.File) []finding {
 	var found []finding
 	for node := range ast.Preorder(file) {
@@ -18,7 +19,7 @@ func hiddenStatements(file *ast.File) []finding {
 	return found
 }
 
-// headOf returns the statement before the semicolon of an if or a switch, or nil, and all that chooses the branch.
+// headOf returns the init statement of an if or a switch, or nil if there is none. It also returns the expressions that choose the branch.
 func headOf(node ast.Node) (head ast.Stmt, tests []ast.Node) {
 	switch node := node.(type) {
 	case *ast.IfStmt:
@@ -55,11 +56,11 @@ func declaresWhatIsTested(head ast.Stmt, tests []ast.Node) bool {
 			tested++
 		}
 	}
-	// One tested result is enough for a call that has several, as in `v, ok := m[k]; ok`.
+	// If a call has several results, it is enough that the condition tests one of them, as in `v, ok := m[k]; ok`.
 	return tested >= len(declaration.Rhs)
 }
 
-// addVariables adds the names in a node, without those of fields and methods.
+// addVariables adds the identifiers in node to names, except the names of fields and methods.
 func addVariables(names map[string]bool, node ast.Node) {
 	ast.Inspect(node, func(node ast.Node) bool {
 		switch node := node.(type) {

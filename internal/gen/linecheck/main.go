@@ -1,5 +1,5 @@
-// Command linecheck refuses lines of Go that do two things at once, and that no linter knows: a statement in the head
-// of an if or a switch, and a condition whose reasons can't be told apart.
+// Command linecheck reports two kinds of Go code that are hard to read, and that no standard linter finds. The first is an if or a switch
+// whose init statement does work that the condition doesn't test. The second is a condition that mixes && and || in a confusing way.
 //
 //	linecheck FOLDER...
 package main
@@ -15,7 +15,7 @@ import (
 	"path/filepath"
 )
 
-// finding is a place that breaks a rule.
+// finding is a position in Go source code that breaks one of this linter's rules, with the message to print.
 type finding struct {
 	at      token.Pos
 	message string

@@ -1,5 +1,6 @@
-// Command notegen finds the calls of ledger.Declare, and writes what follows from them: the scope of each subject, and
-// the tables of docs/internals/notes.md. Run it in the repository's root (make docs).
+// Command notegen finds the calls of ledger.Declare, each of which declares one kind of ledger note, called a subject. From these calls it
+// generates the code that returns each subject's scope, and the tables in docs/internals/notes.md. `make docs` runs it in the repository's
+// root.
 package main
 
 import (
@@ -35,7 +36,8 @@ func main() {
 	}
 }
 
-// subject is one declaration.
+// subject is one kind of entry in Lockstep's ledger, as a call of ledger.Declare in the source code declares it. The generator makes a row
+// of documentation and a line of code from each subject.
 type subject struct {
 	name, scope, since, holds string
 
@@ -43,7 +45,8 @@ type subject struct {
 	call *ast.CallExpr
 }
 
-// declarations returns the product's subjects, sorted by name. It fails for a note that is made without one.
+// declarations returns all subjects that are declared outside tests, sorted by name. It fails if code builds a ledger note by hand, without
+// a declared subject.
 func declarations(root fs.FS) (all []subject, _ error) {
 	err := fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -133,7 +136,7 @@ var (
 	tables    = regexp.MustCompile(`(?m)^\| scope \|.*\n(\|.*\n|\n\|.*\n)*`)
 )
 
-// generate returns the text of each file that follows from the declarations.
+// generate returns the text of each generated file, by path.
 func generate(root fs.FS) (map[string]string, error) {
 	all, err := declarations(root)
 	legend, errLegend := fs.ReadFile(root, ledgerDir+"/note_subject.go")
@@ -159,7 +162,7 @@ func generate(root fs.FS) (map[string]string, error) {
 			exact += fmt.Sprintf("case %s:\nreturn %s\n", strings.Join(names, ", "), scope[1])
 		}
 	}
-	for _, s := range slices.Backward(all) { // a.*.b comes before a.*
+	for _, s := range slices.Backward(all) { // in reverse order, so that a.*.b is matched before a.*
 		if strings.Contains(s.name, "*") {
 			patterns += fmt.Sprintf("case n.matches(%q):\nreturn %s\n", s.name, s.scope)
 		}

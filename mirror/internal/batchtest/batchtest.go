@@ -11,21 +11,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Batch describes a batch of N records, as a broker stores it.
+// Batch describes a Kafka record batch of N records that a test of the mirror wants to build, in the form in which a broker stores it.
 type Batch struct {
 	Base     int64
 	N        int
 	Epoch    int32
-	PID      int64 // 0: none (-1)
+	PID      int64 // the producer id; 0 means none, and is encoded as -1
 	Txn      bool
 	Control  bool
 	Abort    bool
 	Empty    bool
-	Holes    bool // every other record is missing; n counts the ones there
+	Holes    bool // every second offset has no record; N counts only the records
 	LogTime  bool
 	MaxTS    int64
-	LastHole int // offsets behind the last record, gone
-	Pad      int // further bytes in each value
+	LastHole int // the number of offsets without a record after the last record
+	Pad      int // extra bytes in each value
 }
 
 // Bytes encodes the batch.

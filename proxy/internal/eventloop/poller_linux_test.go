@@ -34,7 +34,7 @@ func polled(t *testing.T, event func(fd int, ev netpoll.IOEvent)) *poller {
 		case err := <-done:
 			require.ErrorIs(t, err, gerrors.ErrEngineShutdown)
 			require.NoError(t, p.Close())
-		case <-time.After(proxytest.Patience):
+		case <-time.After(proxytest.WaitLimit):
 			t.Error("the wake-up for a task was lost")
 		}
 	})
@@ -96,7 +96,7 @@ func within(t *testing.T, c <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-c:
-	case <-time.After(proxytest.Patience):
+	case <-time.After(proxytest.WaitLimit):
 		t.Fatal("a wake-up was lost")
 	}
 }
@@ -118,7 +118,7 @@ func TestLoopsThatWaitHoldNoProcessor(t *testing.T) {
 		}
 		require.Eventually(t, func() bool {
 			return statesOf("eventloop.(*Loop).run(")["IO wait"] == len(e.loops)
-		}, proxytest.Patience, time.Millisecond,
+		}, proxytest.WaitLimit, time.Millisecond,
 			"loops that wait: %v", statesOf("eventloop.(*Loop).run("))
 	}
 }

@@ -7,42 +7,42 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Bits of the authorized operations in a Metadata answer.
+// These are bits of the authorized operations in a Metadata response.
 const (
 	opRead   = 1 << kmsg.ACLOperationRead
 	opDelete = 1 << kmsg.ACLOperationDelete
 )
 
-// AdminBroker answers administrators: topics it deletes, grows or configures
-// are noted in did.
+// AdminBroker adds Kafka's admin APIs to the simulated [Broker] of the proxy's tests. It lists the topics that requests delete, grow or
+// configure, so that a test can check which requests the proxy let through.
 type AdminBroker struct {
-	t     testing.TB
-	b     *Broker
-	Did   []string
-	Tried []string // with validate_only
-	Sizes map[string]string
-	May   int32
-	// Starts are those of every share group.
+	t             testing.TB
+	b             *Broker
+	Changed       []string
+	Validated     []string // the topics of requests with validate_only
+	Sizes         map[string]string
+	AuthorizedOps int32
+	// Starts holds the start offsets that DescribeShareGroupOffsets returns for any share group.
 	Starts []kmsg.DescribeShareGroupOffsetsResponseGroupTopic
 }
 
-// NewAdminBroker makes b answer the administrators' APIs.
+// NewAdminBroker makes b respond to the admin APIs.
 func NewAdminBroker(t testing.TB, b *Broker) *AdminBroker {
-	a := &AdminBroker{t: t, b: b, Sizes: map[string]string{}, May: opRead | opDelete}
-	b.admin = a.answer
+	a := &AdminBroker{t: t, b: b, Sizes: map[string]string{}, AuthorizedOps: opRead | opDelete}
+	b.admin = a.respond
 	return a
 }
 
-func (a *AdminBroker) note(topic string, trial bool) int16 {
-	if trial {
-		a.Tried = append(a.Tried, topic)
+func (a *AdminBroker) addCall(topic string, validateOnly bool) int16 {
+	if validateOnly {
+		a.Validated = append(a.Validated, topic)
 	} else {
-		a.Did = append(a.Did, topic)
+		a.Changed = append(a.Changed, topic)
 	}
 	return a.b.Deny[topic][0]
 }
 
-func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
+func (a *AdminBroker) respond(req kmsg.Request) kmsg.Response {
 	resp := req.ResponseKind()
 	switch q := req.(type) {
 	case *kmsg.MetadataRequest:
@@ -52,7 +52,7 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 			rt := kmsg.NewMetadataResponseTopic()
 			rt.Topic = t.Topic
 			rt.TopicID = t.TopicID
-			rt.AuthorizedOperations = a.May
+			rt.AuthorizedOperations = a.AuthorizedOps
 			r := resp.(*kmsg.MetadataResponse)
 			r.Topics = append(r.Topics, rt)
 		}
@@ -61,7 +61,7 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 		for _, name := range q.TopicNames {
 			rt := kmsg.NewDeleteTopicsResponseTopic()
 			rt.Topic = &name
-			rt.ErrorCode = a.note(name, false)
+			rt.ErrorCode = a.addCall(name, false)
 			r.Topics = append(r.Topics, rt)
 		}
 		for _, t := range q.Topics {
@@ -72,7 +72,7 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 			}
 			rt.Topic = &name
 			rt.TopicID = t.TopicID
-			rt.ErrorCode = a.note(name, false)
+			rt.ErrorCode = a.addCall(name, false)
 			r.Topics = append(r.Topics, rt)
 		}
 	case *kmsg.CreatePartitionsRequest:
@@ -80,7 +80,7 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 		for _, t := range q.Topics {
 			rt := kmsg.NewCreatePartitionsResponseTopic()
 			rt.Topic = t.Topic
-			rt.ErrorCode = a.note(t.Topic, q.ValidateOnly)
+			rt.ErrorCode = a.addCall(t.Topic, q.ValidateOnly)
 			r.Topics = append(r.Topics, rt)
 		}
 	case *kmsg.AlterConfigsRequest:
@@ -89,7 +89,7 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 			rt := kmsg.NewAlterConfigsResponseResource()
 			rt.ResourceType = t.ResourceType
 			rt.ResourceName = t.ResourceName
-			rt.ErrorCode = a.note(t.ResourceName, q.ValidateOnly)
+			rt.ErrorCode = a.addCall(t.ResourceName, q.ValidateOnly)
 			r.Resources = append(r.Resources, rt)
 		}
 	case *kmsg.IncrementalAlterConfigsRequest:
@@ -98,7 +98,7 @@ func (a *AdminBroker) answer(req kmsg.Request) kmsg.Response {
 			rt := kmsg.NewIncrementalAlterConfigsResponseResource()
 			rt.ResourceType = t.ResourceType
 			rt.ResourceName = t.ResourceName
-			rt.ErrorCode = a.note(t.ResourceName, q.ValidateOnly)
+			rt.ErrorCode = a.addCall(t.ResourceName, q.ValidateOnly)
 			r.Resources = append(r.Resources, rt)
 		}
 	case *kmsg.DescribeConfigsRequest:

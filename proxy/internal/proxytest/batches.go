@@ -11,14 +11,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Record is a record of a batch to be built.
+// Record describes one Kafka record of a batch that a test builds.
 type Record struct {
 	delta int32
 	Time  int64
 	Value string
 }
 
-// Batch builds a v2 batch as a producer on the source would have.
+// Batch builds a v2 batch, as a producer on the source would have written it.
 func Batch(t require.TestingT, base int64, last int32, recs ...Record) protocol.Batch {
 	var payload []byte
 	h := kmsg.RecordBatch{
@@ -45,7 +45,7 @@ func Batch(t require.TestingT, base int64, last int32, recs ...Record) protocol.
 	return out
 }
 
-// Dense is a batch of n records without holes, values "<v>" from v on.
+// Dense builds a batch of n records at consecutive offsets, beginning at offset v. Each record's value is its offset.
 func Dense(t require.TestingT, v int64, n int, ts int64) protocol.Batch {
 	recs := make([]Record, n)
 	for i := range recs {
@@ -54,7 +54,7 @@ func Dense(t require.TestingT, v int64, n int, ts int64) protocol.Batch {
 	return Batch(t, v, int32(n-1), recs...)
 }
 
-// Stamp marks a batch as mirrored.
+// Stamp turns b into a mirrored batch, by writing the source's offset and leader epoch from s into its header.
 func Stamp(t require.TestingT, b protocol.Batch, s protocol.Stamp) protocol.Batch {
 	require.NoError(t, b.WriteStamp(s))
 	return b
@@ -83,7 +83,7 @@ func Transactional(b protocol.Batch, pid int64, control bool) protocol.Batch {
 	return b
 }
 
-// EndMarker is a transaction's marker, without the attributes.
+// EndMarker builds a transaction marker. The caller must set the batch's attributes with [Transactional].
 func EndMarker(t require.TestingT, abort bool, ts int64) protocol.Batch {
 	typ := kmsg.ControlRecordKeyTypeCommit
 	if abort {
@@ -102,7 +102,7 @@ func EndMarker(t require.TestingT, abort bool, ts int64) protocol.Batch {
 	return b
 }
 
-// Sequenced is Idempotent with a first sequence.
+// Sequenced is like Idempotent, but also sets the batch's first sequence number.
 func Sequenced(b protocol.Batch, pid int64, first uint32) protocol.Batch {
 	b = Idempotent(b, pid)
 	binary.BigEndian.PutUint32(b[53:], first)

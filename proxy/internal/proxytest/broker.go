@@ -10,52 +10,55 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// debugReplica is the replica id for which a follower answers ListOffsets.
+// debugReplica is the replica id with which a ListOffsets request also gets a response from a follower.
 const debugReplica = -2
 
-// Partition is one partition on the simulated broker.
+// Partition is one partition's log, offsets and leader epochs on the simulated Kafka broker of the proxy's tests.
 type Partition struct {
-	Batches     []protocol.Batch
-	Start       int64
-	HW          int64 // -1: the log end
-	LSO         int64 // -1: the high watermark
-	Epoch       int32
-	aborted     []Txn       // transactions that were aborted
-	chain       epoch.Chain // of leader epochs, kept by put, truncate and endFor
-	Preferred   int32
-	EmptyBelow  int64 // a Fetch below it needs remote storage, and gets no records
-	RemoteTakes int32 // unless it waits so many ms; 0: no wait is enough
-	Follower    bool  // broker 2 leads it
+	Batches   []protocol.Batch
+	Start     int64
+	HW        int64 // the high watermark; -1 means the log end
+	LSO       int64 // the last stable offset; -1 means the high watermark
+	Epoch     int32
+	aborted   []Txn       // transactions that were aborted
+	epochs    epoch.Chain // the leader epoch history, which Put, Truncate and endFor maintain
+	Preferred int32
+	// A Fetch below the offset EmptyBelow needs remote storage, and gets no records unless it waits for RemoteDelayMillis.
+	EmptyBelow int64
+	// RemoteDelayMillis is the maximum wait that a Fetch needs to get records from remote storage. If it is 0, no wait is long enough.
+	RemoteDelayMillis int32
+	Follower          bool // the simulated broker is a follower, and broker 2 is the leader
 }
 
-// Txn is a transaction: its first record's offset, and that of its marker.
+// Txn is an aborted transaction in a simulated broker's partition: the producer id, the offset of the first record and the offset of the
+// marker.
 type Txn struct{ pid, first, marker int64 }
 
-// Lead makes e the leader epoch: it begins at the log end, as in a broker.
-func (p *Partition) Lead(e int32) {
+// SetLeaderEpoch sets the leader epoch to e. As in a real broker, the epoch begins at the log end offset.
+func (p *Partition) SetLeaderEpoch(e int32) {
 	p.Epoch = e
-	p.chain = p.chain.Assign(e, p.End())
+	p.epochs = p.epochs.Assign(e, p.End())
 }
 
-// Truncate drops the last n batches, as a follower of a leader without them; no
-// transaction is left open.
+// Truncate drops the last n batches, as a follower does if its new leader doesn't have them. It drops further batches if a transaction
+// would otherwise remain open.
 func (p *Partition) Truncate(n int) {
 	p.Batches = p.Batches[:max(0, len(p.Batches)-n)]
 	for i := len(p.Batches); i > 0 && p.Batches[i-1].IsTransactional() && !p.Batches[i-1].IsControl(); i-- {
 		p.Batches = p.Batches[:i-1]
 	}
-	p.chain = p.chain.Truncate(p.End())
+	p.epochs = p.epochs.Truncate(p.End())
 	for n := len(p.aborted); n > 0 && p.aborted[n-1].marker >= p.End(); n-- {
 		p.aborted = p.aborted[:n-1]
 	}
 }
 
-// endFor is a broker's answer to OffsetForLeaderEpoch.
+// endFor returns the epoch and the end offset that a broker would put in an OffsetForLeaderEpoch response for epoch e.
 func (p *Partition) endFor(e int32) (int32, int64) {
-	if p.chain.Newest() < p.Epoch {
-		p.Lead(p.Epoch)
+	if p.epochs.Newest() < p.Epoch {
+		p.SetLeaderEpoch(p.Epoch)
 	}
-	return p.chain.AdvanceStart(p.Start).EndOffsetFor(e, p.End())
+	return p.epochs.AdvanceStart(p.Start).EndOffsetFor(e, p.End())
 }
 
 // End returns the log end offset.
@@ -66,49 +69,53 @@ func (p *Partition) End() int64 {
 	return p.Start
 }
 
-func (p *Partition) high() int64 {
+func (p *Partition) highWatermark() int64 {
 	if p.HW >= 0 {
 		return p.HW
 	}
 	return p.End()
 }
 
-func (p *Partition) stable() int64 {
+func (p *Partition) lastStableOffset() int64 {
 	if p.LSO >= 0 {
 		return p.LSO
 	}
-	return p.high()
+	return p.highWatermark()
 }
 
-// Put appends a batch, stamped or not, as Produce would.
+// Put appends a batch as a Produce request would, and returns its base offset. The batch may be a mirrored batch or a client's batch.
 func (p *Partition) Put(b protocol.Batch) (base int64) {
 	base = p.End()
-	if p.chain.Newest() < p.Epoch {
-		p.Lead(p.Epoch)
+	if p.epochs.Newest() < p.Epoch {
+		p.SetLeaderEpoch(p.Epoch)
 	}
 	b.SetBase(base, p.Epoch)
 	p.Batches = append(p.Batches, b)
 	return base
 }
 
-// Broker is the broker.
+// Broker is a simulated Kafka broker with its logs in memory. The proxy's tests use it as the destination, and can inspect the requests
+// that it has received.
 type Broker struct {
 	t        require.TestingT
 	parts    map[partkey.Key]*Partition
 	IDs      map[[16]byte]string
-	Deny     map[string]map[int16]int16       // topic → api key → error
-	Asked    []kmsg.Request                   // all but the forwarded
-	Reads    int                              // partitions fetched
-	Base     func(b protocol.Batch) int64     // of a batch that the broker has already, as it says; -1: it hasn't
-	admin    func(kmsg.Request) kmsg.Response // the APIs of administrators
-	OnFetch  func()                           // before a main Fetch (v13+, or by a client) is answered
-	Throttle func() int32                     // above 0: a Fetch is throttled for so many ms
-	ByRack   bool                             // the replica selector refers only clients that name a rack
-	// LeaveOut makes an answer of Fetch say nothing of a partition.
-	LeaveOut func(q *kmsg.FetchRequest, topic string, p int32) bool
+	Deny     map[string]map[int16]int16 // the error codes to return, by topic and API key
+	Requests []kmsg.Request             // the requests received, except those that the proxy only forwards
+	Reads    int                        // counts the partitions of all Fetch requests
+	// DuplicateOffset, if set, simulates the detection of duplicates in Produce requests. It returns the base offset of a batch that the
+	// broker already has, or -1 for a new batch.
+	DuplicateOffset func(b protocol.Batch) int64
+	admin           func(kmsg.Request) kmsg.Response // handles the admin APIs
+	OnFetch         func()                           // OnFetch, if set, is called before the broker responds to a Fetch.
+	// Throttle, if set, returns the throttle time of a Fetch in milliseconds. A Fetch that is throttled gets no records.
+	Throttle func() int32
+	ByRack   bool // only clients that send a rack get a preferred read replica
+	// Omit, if set, reports whether the response to a Fetch should leave a partition out.
+	Omit func(q *kmsg.FetchRequest, topic string, p int32) bool
 }
 
-func newSim(t require.TestingT) *Broker {
+func newBroker(t require.TestingT) *Broker {
 	return &Broker{t: t, parts: map[partkey.Key]*Partition{}, IDs: map[[16]byte]string{}, Deny: map[string]map[int16]int16{}}
 }
 
@@ -121,7 +128,7 @@ func (s *Broker) Part(topic string, p int32) *Partition {
 	return s.parts[k]
 }
 
-func (s *Broker) refusal(topic string, key int16, p int32) (*Partition, int16) {
+func (s *Broker) lookup(topic string, key int16, p int32) (*Partition, int16) {
 	if code := s.Deny[topic][key]; code != 0 {
 		return nil, code
 	}
@@ -135,25 +142,25 @@ func (s *Broker) refusal(topic string, key int16, p int32) (*Partition, int16) {
 	return part, 0
 }
 
-// Answer notes a request in Asked and answers it.
-func (s *Broker) Answer(req kmsg.Request) kmsg.Response {
-	s.Asked = append(s.Asked, req)
+// Respond appends a request to Requests, and returns the broker's response.
+func (s *Broker) Respond(req kmsg.Request) kmsg.Response {
+	s.Requests = append(s.Requests, req)
 	switch q := req.(type) {
 	case *kmsg.FetchRequest:
 		return s.Fetch(q)
 	case *kmsg.ListOffsetsRequest:
 		return s.listOffsets(q)
 	case *kmsg.OffsetForLeaderEpochRequest:
-		return s.epochs(q)
+		return s.offsetForLeaderEpoch(q)
 	case *kmsg.ProduceRequest:
 		return s.produce(q)
 	case *kmsg.DeleteRecordsRequest:
 		return s.deleteRecords(q)
-	case *kmsg.EndTxnRequest: // its coordinator knows no producer
+	case *kmsg.EndTxnRequest: // the simulated coordinator knows no producer ids
 		return &kmsg.EndTxnResponse{Version: q.Version, ErrorCode: kerr.InvalidProducerIDMapping.Code}
 	}
 	if q, ok := req.(*kmsg.MetadataRequest); ok && s.admin == nil {
-		return s.leaders(q)
+		return s.metadata(q)
 	}
 	if s.admin == nil {
 		require.FailNow(s.t, "unexpected request", "%T", req)
@@ -161,8 +168,8 @@ func (s *Broker) Answer(req kmsg.Request) kmsg.Response {
 	return s.admin(req)
 }
 
-// leaders answers Metadata. The simulated broker has id 1.
-func (s *Broker) leaders(q *kmsg.MetadataRequest) kmsg.Response {
+// metadata responds to a Metadata request. The simulated broker has the id 1.
+func (s *Broker) metadata(q *kmsg.MetadataRequest) kmsg.Response {
 	r := q.ResponseKind().(*kmsg.MetadataResponse)
 	for k, part := range s.parts {
 		a := kmsg.MetadataResponseTopicPartition{Partition: k.Partition, Leader: 1}
@@ -174,7 +181,7 @@ func (s *Broker) leaders(q *kmsg.MetadataRequest) kmsg.Response {
 	return r
 }
 
-// Fetch answers a Fetch without waiting.
+// Fetch responds to a Fetch request at once, without waiting for records.
 func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 	require.EqualValues(s.t, 0, q.SessionID, "the proxy keeps sessions itself")
 	require.EqualValues(s.t, -1, q.SessionEpoch)
@@ -200,7 +207,7 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 		rt.Topic = t.Topic
 		rt.TopicID = t.TopicID
 		for _, p := range t.Partitions {
-			if s.LeaveOut != nil && s.LeaveOut(q, name, p.Partition) {
+			if s.Omit != nil && s.Omit(q, name, p.Partition) {
 				continue
 			}
 			s.Reads++
@@ -210,7 +217,7 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 			a.LastStableOffset = -1
 			a.LogStartOffset = -1
 			a.RecordBatches = []byte{}
-			part, code := s.refusal(name, 1, p.Partition)
+			part, code := s.lookup(name, 1, p.Partition)
 			switch {
 			case unknownID:
 				code = kerr.UnknownTopicID.Code
@@ -236,17 +243,17 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 			}
 			a.ErrorCode = code
 			if code == 0 && a.DivergingEpoch.EndOffset < 0 {
-				a.HighWatermark = part.high()
-				a.LastStableOffset = part.stable()
+				a.HighWatermark = part.highWatermark()
+				a.LastStableOffset = part.lastStableOffset()
 				a.LogStartOffset = part.Start
 				if q.Version >= 11 && (q.Rack != "" || !s.ByRack) {
 					a.PreferredReadReplica = part.Preferred
 				}
-				limit := part.high()
+				limit := part.highWatermark()
 				if q.IsolationLevel == 1 {
-					limit = part.stable()
+					limit = part.lastStableOffset()
 				}
-				late := p.FetchOffset < part.EmptyBelow && (part.RemoteTakes == 0 || q.MaxWaitMillis < part.RemoteTakes)
+				late := p.FetchOffset < part.EmptyBelow && (part.RemoteDelayMillis == 0 || q.MaxWaitMillis < part.RemoteDelayMillis)
 				if late || a.PreferredReadReplica >= 0 {
 					limit = 0
 				}
@@ -266,7 +273,7 @@ func (s *Broker) Fetch(q *kmsg.FetchRequest) kmsg.Response {
 				}
 				left -= int64(len(a.RecordBatches))
 				if q.IsolationLevel == 1 {
-					for _, txn := range part.aborted { // all up to the end: a broker may name too many
+					for _, txn := range part.aborted { // list all up to the log's end, because a real broker may also list too many
 						if txn.marker >= p.FetchOffset {
 							at := kmsg.NewFetchResponseTopicPartitionAbortedTransaction()
 							at.ProducerID = txn.pid
@@ -293,7 +300,7 @@ func (s *Broker) listOffsets(q *kmsg.ListOffsetsRequest) kmsg.Response {
 			a.Partition = p.Partition
 			a.Timestamp = -1
 			a.Offset = -1
-			part, code := s.refusal(t.Topic, 2, p.Partition)
+			part, code := s.lookup(t.Topic, 2, p.Partition)
 			if part != nil && q.ReplicaID == debugReplica {
 				code = 0
 			}
@@ -312,9 +319,9 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 	a.LeaderEpoch = p.Epoch
 	switch ts {
 	case protocol.TimestampLatest:
-		a.Offset = p.high()
+		a.Offset = p.highWatermark()
 		if q.IsolationLevel == 1 {
-			a.Offset = p.stable()
+			a.Offset = p.lastStableOffset()
 		}
 		if q.ReplicaID == debugReplica {
 			a.Offset = p.End()
@@ -326,7 +333,7 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 			a.Offset = max(p.Start, p.EmptyBelow)
 		}
 		p.endFor(0)
-		a.LeaderEpoch = p.chain.At(p.Start)
+		a.LeaderEpoch = p.epochs.At(p.Start)
 		return
 	case protocol.TimestampLatestTiered, protocol.TimestampEarliestUpload:
 		return
@@ -336,7 +343,7 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 		err := protocol.Records(b, func(r protocol.RecordView) bool {
 			at := b.BaseOffset() + int64(r.OffsetDelta)
 			t := b.Timestamp(r)
-			if at < p.Start || at >= p.high() {
+			if at < p.Start || at >= p.highWatermark() {
 				return true
 			}
 			if ts == protocol.TimestampMax {
@@ -355,7 +362,7 @@ func (s *Broker) offsetOf(p *Partition, q *kmsg.ListOffsetsRequest, ts int64, a 
 	}
 }
 
-func (s *Broker) epochs(q *kmsg.OffsetForLeaderEpochRequest) kmsg.Response {
+func (s *Broker) offsetForLeaderEpoch(q *kmsg.OffsetForLeaderEpochRequest) kmsg.Response {
 	r := q.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
 	for _, t := range q.Topics {
 		rt := kmsg.NewOffsetForLeaderEpochResponseTopic()
@@ -365,7 +372,7 @@ func (s *Broker) epochs(q *kmsg.OffsetForLeaderEpochRequest) kmsg.Response {
 			a.Partition = p.Partition
 			a.LeaderEpoch = -1
 			a.EndOffset = -1
-			part, code := s.refusal(t.Topic, 23, p.Partition)
+			part, code := s.lookup(t.Topic, 23, p.Partition)
 			switch {
 			case code != 0:
 			case p.CurrentLeaderEpoch >= 0 && p.CurrentLeaderEpoch < part.Epoch:
@@ -397,16 +404,16 @@ func (s *Broker) produce(q *kmsg.ProduceRequest) kmsg.Response {
 			a := kmsg.NewProduceResponseTopicPartition()
 			a.Partition = p.Partition
 			a.BaseOffset = -1
-			part, code := s.refusal(name, 0, p.Partition)
+			part, code := s.lookup(name, 0, p.Partition)
 			if code == 0 && len(p.Records) == 0 {
-				code = kerr.InvalidRecord.Code // ProduceRequest.validateRecords
+				code = kerr.InvalidRecord.Code // as Kafka's ProduceRequest.validateRecords does
 			}
 			a.ErrorCode = code
 			if code == 0 {
 				b, _, err := protocol.NextBatch(append([]byte(nil), p.Records...))
 				require.NoError(s.t, err)
-				if s.Base != nil {
-					a.BaseOffset = s.Base(b)
+				if s.DuplicateOffset != nil {
+					a.BaseOffset = s.DuplicateOffset(b)
 				}
 				if a.BaseOffset < 0 {
 					a.BaseOffset = part.Put(b)
@@ -428,11 +435,11 @@ func (s *Broker) deleteRecords(q *kmsg.DeleteRecordsRequest) kmsg.Response {
 			a := kmsg.NewDeleteRecordsResponseTopicPartition()
 			a.Partition = p.Partition
 			a.LowWatermark = -1
-			part, code := s.refusal(t.Topic, 21, p.Partition)
+			part, code := s.lookup(t.Topic, 21, p.Partition)
 			a.ErrorCode = code
 			if code == 0 {
 				if p.Offset == -1 {
-					p.Offset = part.high()
+					p.Offset = part.highWatermark()
 				}
 				part.Start = max(part.Start, p.Offset)
 				a.LowWatermark = part.Start
@@ -444,9 +451,9 @@ func (s *Broker) deleteRecords(q *kmsg.DeleteRecordsRequest) kmsg.Response {
 	return r
 }
 
-// AskedFor counts the requests of one API in Asked.
-func (s *Broker) AskedFor(key int16) (n int) {
-	for _, q := range s.Asked {
+// CountRequests returns the number of received requests with the given API key.
+func (s *Broker) CountRequests(key int16) (n int) {
+	for _, q := range s.Requests {
 		if q.Key() == key {
 			n++
 		}

@@ -10,21 +10,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Destination is a simulated broker together with the ledger that describes it.
+// Destination is a simulated destination cluster for the proxy's tests. It consists of a simulated broker, and a fake ledger that describes
+// the broker's mirrored topics.
 type Destination struct {
 	View   *View
 	Broker *Broker
 }
 
-// NewDestination returns a destination without topics, whose view is fresh.
+// NewDestination returns a destination without topics, whose fake ledger reports that it is up to date.
 func NewDestination(t require.TestingT) *Destination {
 	return &Destination{
-		Broker: newSim(t),
+		Broker: newBroker(t),
 		View:   &View{IsFresh: true, Topics: map[string]bool{}, IDs: map[[16]byte]string{}, Parts: map[partkey.Key]*ledger.Partition{}},
 	}
 }
 
-// Mirror makes a topic's partition a mirror's, with this log.
+// Mirror registers a partition as mirrored in the fake ledger, with l as its mapping from the broker's offsets to the offsets that clients
+// see.
 func (b *Destination) Mirror(topic string, p int32, l *epoch.Log) *ledger.Partition {
 	if !b.View.Topics[topic] {
 		b.View.Topics[topic] = true
@@ -42,8 +44,8 @@ func (b *Destination) Mirror(topic string, p int32, l *epoch.Log) *ledger.Partit
 	return lp
 }
 
-// ID gives a mirror topic or another one its topic id.
-func (b *Destination) ID(topic string, n byte) [16]byte {
+// SetTopicID gives a topic an id that ends in the byte n, and returns the id. The topic may be mirrored or ordinary.
+func (b *Destination) SetTopicID(topic string, n byte) [16]byte {
 	id := [16]byte{15: n}
 	b.Broker.IDs[id] = topic
 	if b.View.Topics[topic] {
@@ -57,28 +59,29 @@ func (b *Destination) ID(topic string, n byte) [16]byte {
 	return id
 }
 
-// Mirroring is a partition with chain {3@0, 5@4, 7@9}, end 12, shown epoch
-// 5 + 10.
+// Mirroring returns a destination with one mirrored partition that ends at offset 12. The source's leader epochs 3, 5 and 7 begin at the
+// offsets 0, 4 and 9. Clients see the leader epoch 15: the broker's epoch 5, plus 10 that the proxy adds.
 func Mirroring(t *testing.T) (*Destination, *History) {
 	b := NewDestination(t)
 	h := NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(4, 0)
-	h.Src = 5
+	h.SourceEpoch = 5
 	h.Append(5, 0)
-	h.Src = 7
+	h.SourceEpoch = 7
 	h.Append(3, 0)
 	b.Mirror("m", 0, h.Log).Checkpoint = h.Checkpoint()
 	return b, h
 }
 
-// Stopped is like Mirroring, but stopped at virtual offset 12: physically there are
-// a foreign batch and the span-opening one before it, so the native span begins at p 15. Physical epoch 5, bump 10 +
-// 100.
+// Stopped is like Mirroring, but the partition has failed over at the offset that clients see as 12.
+//
+// Clients' writes begin at the broker's offset 15, because two hidden batches come first: a batch of two records that bypassed Lockstep,
+// and a batch that marks the failover. The broker's leader epoch is 5, and the proxy adds 10 + 100 to it.
 func Stopped(t *testing.T) (*Destination, *History) {
 	b, h := Mirroring(t)
-	h.Foreign(2)
-	h.Stop(0, 100)
-	h.Show(b)
+	h.WriteDirectly(2)
+	h.FailOverLegacy(0, 100)
+	h.Publish(b)
 	require.EqualValues(t, 15, h.Log.Open().PStart)
 	require.EqualValues(t, 12, h.Log.Open().VStart)
 	return b, h

@@ -11,65 +11,69 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// LiveRecord is a record that clients are to see, and the physical batch it
-// lies in.
-type LiveRecord struct {
-	V     int64
-	Epoch int32
-	Time  int64
-	Value string
-	Batch int64 // virtual base of its batch
-	End   int64 // virtual end of its batch
-	P     int64 // physical base of its batch
-	Gone  bool  // of an aborted transaction
+// VisibleRecord is a record that a test expects the proxy to show to clients, with its offset as clients see it and its batch's position in
+// the broker's log.
+type VisibleRecord struct {
+	V       int64
+	Epoch   int32
+	Time    int64
+	Value   string
+	Batch   int64 // the base offset of the record's batch, as clients see it
+	End     int64 // the end offset of the record's batch, as clients see it
+	P       int64 // the base offset of the record's batch in the broker's log
+	Aborted bool  // the record belongs to an aborted transaction
 }
 
-// History plays the owner of one mirror partition: what it does to the physical
-// log, to the ledger's log, and to what clients are to see.
+// History is a test's model of one mirrored partition, on which the test plays events such as mirroring, truncation and failover. Each
+// event updates the simulated broker's log, the partition's mapping of offsets for the ledger, and the list of records that the proxy must
+// show to clients.
 type History struct {
-	t     require.TestingT
-	Log   *epoch.Log
-	Part  *Partition
-	Live  []LiveRecord
-	VEnd  int64 // of the last live batch, or where the span began
-	Chain int64 // where the next hole counts from
-	PEnd  int64 // physical end of the last live batch
-	Src   int32
-	Time  int64
+	t       require.TestingT
+	Log     *epoch.Log
+	Part    *Partition
+	Visible []VisibleRecord
+	// VEnd is the end of the last visible batch, as clients see it. After a truncation, it is the offset at which mirroring resumes.
+	VEnd        int64
+	HoleStart   int64 // the offset from which the hole before the next batch is measured
+	PEnd        int64 // the end of the last visible batch in the broker's log
+	SourceEpoch int32
+	Time        int64
 
-	Old  []protocol.Batch         // live ones as they were sent, for late copies
-	Next map[int16]protocol.Stamp // what the owner of an older generation had still in flight
+	Sent []protocol.Batch // the mirrored batches as they were sent, for LandDuplicate
+	// InFlight holds the stamp of the batch that the mirror was about to write when it closed a span (a range of the log), by the span's
+	// generation number.
+	InFlight map[int16]protocol.Stamp
 
-	Native  bool // STOPPED
-	Lost    bool // the log was cut below the native span, and the owner has not ruled yet
+	Native  bool // the partition has failed over, and is STOPPED
+	Lost    bool // Lost is set if the broker's log has lost batches from before the failover, and Repair has not been called yet.
 	saved   *ledger.Checkpoint
-	Markers []int64 // virtual offsets of transaction markers in native spans
+	Markers []int64 // Markers holds the offsets, as clients see them, of the transaction markers that were written after a failover.
 	Pids    int64
 }
 
-// NewHistory begins a history under the destination's leader epoch 5.
+// NewHistory returns an empty history in which the destination's leader epoch is 5.
 func NewHistory(t require.TestingT, part *Partition) *History { return NewHistoryAt(t, part, 5) }
 
-// NewHistoryAt begins under the destination's leader epoch pe.
+// NewHistoryAt returns an empty history in which the destination's leader epoch is pe.
 func NewHistoryAt(t require.TestingT, part *Partition, pe int32) *History {
 	l, err := (&epoch.Log{Bump: 10}).Restart(0, 0, pe, 1)
 	require.NoError(t, err)
 	l = l.WithEpoch(3, 0)
 	part.Epoch = pe
-	return &History{t: t, Log: l, Part: part, Src: 3, Time: 1000, Next: map[int16]protocol.Stamp{}}
+	return &History{t: t, Log: l, Part: part, SourceEpoch: 3, Time: 1000, InFlight: map[int16]protocol.Stamp{}}
 }
 
-// Gen returns the generation of the open span.
+// Gen returns the generation number of the log's last span, which is the range that is being written.
 func (h *History) Gen() int16 { return h.Log.Open().Gen }
 
-// Append mirrors a batch of n records, hole offsets behind the last.
+// Append mirrors a batch of n records, after a hole of the given number of offsets.
 func (h *History) Append(n int, hole int64) {
 	v := h.VEnd + hole
 	h.Put(Dense(h.t, v, n, h.Time), v, int64(n), 0)
 }
 
-// AppendHoles mirrors a batch that has holes inside: first and last of the
-// given deltas, renumbered.
+// AppendHoles mirrors a batch that has holes between its records. On the source, the records have the offset deltas in deltas, and last is
+// the batch's last offset delta. The records are renumbered without gaps, as the mirror would renumber them.
 func (h *History) AppendHoles(hole int64, last int32, deltas ...int32) {
 	v := h.VEnd + hole
 	var recs []Record
@@ -81,15 +85,16 @@ func (h *History) AppendHoles(hole int64, last int32, deltas ...int32) {
 	h.Put(b, v, int64(last)+1, epoch.FlagRenumbered, deltas...)
 }
 
-// Put stamps b and appends it as the live batch for vcount offsets from v on.
+// Put writes the source's offset and epoch into b's header, and appends b as a visible batch. For clients, the batch covers vcount offsets
+// from v on.
 func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...int32) {
 	count := int64(b.LastOffsetDelta()) + 1
-	Stamp(h.t, b, protocol.Stamp{V: v, Hole: uint8(min(v-h.Chain, 255)), Flags: flags, Gen: h.Gen(), Epoch: h.Src})
-	h.Log = h.Log.WithEpoch(h.Src, v)
-	if h.Src > h.Log.Shown(h.Part.Epoch) { // nothing is appended before the bump is in the ledger
-		h.Log = h.Log.Raised(h.Src, h.Part.Epoch, epoch.FenceHeadroom)
+	Stamp(h.t, b, protocol.Stamp{V: v, Hole: uint8(min(v-h.HoleStart, 255)), Flags: flags, Gen: h.Gen(), Epoch: h.SourceEpoch})
+	h.Log = h.Log.WithEpoch(h.SourceEpoch, v)
+	if h.SourceEpoch > h.Log.Shown(h.Part.Epoch) { // the mirror raises the epoch that clients see before it appends the batch
+		h.Log = h.Log.Raised(h.SourceEpoch, h.Part.Epoch, epoch.FenceHeadroom)
 	}
-	h.Old = append(h.Old, slices.Clone(b))
+	h.Sent = append(h.Sent, slices.Clone(b))
 	p := h.Part.Put(b)
 	if deltas == nil {
 		for i := range int32(count) {
@@ -101,9 +106,9 @@ func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...
 		if flags&epoch.FlagRenumbered != 0 {
 			ts += int64(i)
 		}
-		h.Live = append(h.Live, LiveRecord{
+		h.Visible = append(h.Visible, VisibleRecord{
 			V:     v + int64(d),
-			Epoch: h.Src,
+			Epoch: h.SourceEpoch,
 			Time:  ts,
 			Value: fmt.Sprint(v + int64(d)),
 			Batch: v,
@@ -112,110 +117,112 @@ func (h *History) Put(b protocol.Batch, v, vcount int64, flags uint8, deltas ...
 		})
 	}
 	h.VEnd = v + vcount
-	h.Chain = v + count
+	h.HoleStart = v + count
 	h.PEnd = p + count
 }
 
-// Foreign simulates that somebody writes past Lockstep.
-func (h *History) Foreign(n int) { h.Part.Put(Dense(h.t, 7_000_000, n, h.Time)) }
+// WriteDirectly simulates a producer that bypasses Lockstep, and writes n records directly to the destination's broker.
+func (h *History) WriteDirectly(n int) { h.Part.Put(Dense(h.t, 7_000_000, n, h.Time)) }
 
-// Late simulates that a write that an older owner had in flight lands.
-func (h *History) Late(gen int16, n int) {
-	s := h.Next[gen]
+// LandDelayed simulates a delayed write: a batch of n records arrives that was still in flight when the mirror closed the span (the range
+// of the log) with generation number gen.
+func (h *History) LandDelayed(gen int16, n int) {
+	s := h.InFlight[gen]
 	h.Part.Put(Stamp(h.t, Dense(h.t, s.V, n, h.Time), s))
 }
 
-// Again simulates that a write of an older owner that was answered with a time-out lands once
-// more. (An owner itself never sends anything twice in one generation.)
-func (h *History) Again(i int) {
-	if s, _ := h.Old[i].ReadStamp(); s.Gen != h.Gen() {
-		h.Part.Put(slices.Clone(h.Old[i]))
+// LandDuplicate appends the i-th mirrored batch a second time. It simulates a write that timed out for the partition's previous owner, and
+// lands later. It does nothing for a batch of the current span, because the mirror never sends a batch twice within one span.
+func (h *History) LandDuplicate(i int) {
+	if s, _ := h.Sent[i].ReadStamp(); s.Gen != h.Gen() {
+		h.Part.Put(slices.Clone(h.Sent[i]))
 	}
 }
 
-// TakeOver opens a new generation at the virtual end.
-func (h *History) TakeOver() { h.Cut(h.VEnd) }
+// TakeOver simulates that another instance takes over the mirroring of the partition. That instance opens a new span (a range of the log)
+// after the last visible record.
+func (h *History) TakeOver() { h.Truncate(h.VEnd) }
 
-// Elect simulates that the destination's leader changes, and with it the generation.
+// Elect simulates a leader election on the destination, after which the mirror opens a new span (a range of the log).
 func (h *History) Elect() {
-	h.Part.Lead(h.Part.Epoch + 1)
+	h.Part.SetLeaderEpoch(h.Part.Epoch + 1)
 	h.TakeOver()
 }
 
-// Cut to t, a batch's base or the end.
-func (h *History) Cut(t int64) {
-	h.Next[h.Gen()] = protocol.Stamp{V: h.VEnd, Hole: uint8(min(h.VEnd-h.Chain, 255)), Gen: h.Gen(), Epoch: h.Src}
+// Truncate hides the records from offset t on, and resumes mirroring at t. t is an offset as clients see it, and must be the base offset of
+// a batch or the end of the log.
+func (h *History) Truncate(t int64) {
+	h.InFlight[h.Gen()] = protocol.Stamp{V: h.VEnd, Hole: uint8(min(h.VEnd-h.HoleStart, 255)), Gen: h.Gen(), Epoch: h.SourceEpoch}
 	gen, err := h.Log.NextGeneration(nil)
 	require.NoError(h.t, err)
-	cut := h.Log.Cut
+	truncate := h.Log.Cut
 	if t < h.VEnd {
-		cut = h.Log.CutLive
+		truncate = h.Log.CutLive
 	}
-	h.Live = slices.DeleteFunc(h.Live, func(r LiveRecord) bool { return r.V >= t })
-	// Where live batches end: behind the last one that stays.
+	h.Visible = slices.DeleteFunc(h.Visible, func(r VisibleRecord) bool { return r.V >= t })
+	// Find the end of the last batch that stays visible, in the broker's offsets.
 	h.PEnd = 0
-	if n := len(h.Live); n > 0 {
+	if n := len(h.Visible); n > 0 {
 		for _, b := range h.Part.Batches {
-			if b.BaseOffset() == h.Live[n-1].P {
+			if b.BaseOffset() == h.Visible[n-1].P {
 				h.PEnd = b.NextOffset()
 			}
 		}
 	}
-	l, err := cut(t, h.Part.End(), h.Part.Epoch, gen)
-	if err != nil { // a second span at the same place: write something between
-		h.Foreign(1)
-		l, err = cut(t, h.Part.End(), h.Part.Epoch, gen)
+	l, err := truncate(t, h.Part.End(), h.Part.Epoch, gen)
+	if err != nil { // two spans can't begin at the same broker offset, so write a batch in between
+		h.WriteDirectly(1)
+		l, err = truncate(t, h.Part.End(), h.Part.Epoch, gen)
 		require.NoError(h.t, err)
 	}
 	h.Log = l.WithLiveEnd(h.PEnd)
 	h.VEnd = h.Log.Open().VStart
-	h.Chain = h.VEnd
+	h.HoleStart = h.VEnd
 }
 
-// Lose simulates that the destination loses its last n batches in an unclean election; the
-// owner finds out, and goes on behind the last live batch that is left.
+// Lose simulates that the destination loses its last n batches in an unclean leader election. The mirror detects the loss, and resumes
+// after the last visible batch that remains.
 func (h *History) Lose(n int) {
 	h.Part.Truncate(n)
 	end := h.Part.End()
-	h.Live = slices.DeleteFunc(h.Live, func(r LiveRecord) bool { return r.P >= end })
-	h.Part.Lead(h.Part.Epoch + 1)
+	h.Visible = slices.DeleteFunc(h.Visible, func(r VisibleRecord) bool { return r.P >= end })
+	h.Part.SetLeaderEpoch(h.Part.Epoch + 1)
 	vend := h.Log.Spans[0].VStart
-	if n := len(h.Live); n > 0 {
-		vend = h.Live[n-1].End
+	if n := len(h.Visible); n > 0 {
+		vend = h.Visible[n-1].End
 	}
-	h.Cut(vend)
+	h.Truncate(vend)
 }
 
-// Gap simulates that a batch lands although the one before it was lost; the owner has not
-// ruled yet.
-func (h *History) Gap() {
+// LandAfterGap simulates that a mirrored batch lands although the previous batch was lost. The mirror has not yet detected the loss.
+func (h *History) LandAfterGap() {
 	v := h.VEnd + 2
-	h.Part.Put(Stamp(h.t, Dense(h.t, v, 2, h.Time), protocol.Stamp{V: v, Gen: h.Gen(), Epoch: h.Src}))
-	h.Log = h.Log.WithEpoch(h.Src, v)
+	h.Part.Put(Stamp(h.t, Dense(h.t, v, 2, h.Time), protocol.Stamp{V: v, Gen: h.Gen(), Epoch: h.SourceEpoch}))
+	h.Log = h.Log.WithEpoch(h.SourceEpoch, v)
 }
 
-// Retain drops what lies below physical offset p.
-func (h *History) Retain(p int64) {
+// DeleteBelow simulates retention, and drops the batches below the broker's offset p.
+func (h *History) DeleteBelow(p int64) {
 	h.Part.Start = p
 	h.Part.Batches = slices.DeleteFunc(h.Part.Batches, func(b protocol.Batch) bool { return b.NextOffset() <= p })
-	h.Live = slices.DeleteFunc(h.Live, func(r LiveRecord) bool { return r.P < p })
+	h.Visible = slices.DeleteFunc(h.Visible, func(r VisibleRecord) bool { return r.P < p })
 }
 
-// Bases are the virtual offsets at which the log may be cut.
-func (h *History) Bases() []int64 {
+// TruncationPoints returns the offsets, as clients see them, that may be passed to Truncate.
+func (h *History) TruncationPoints() []int64 {
 	out := []int64{h.VEnd}
-	for _, v := range h.Markers { // between what a transaction wrote and its end
-		if n := len(h.Live); n > 0 && v >= h.Live[0].Batch && v < h.VEnd {
+	for _, v := range h.Markers { // a truncation may also fall between a transaction's records and its marker
+		if n := len(h.Visible); n > 0 && v >= h.Visible[0].Batch && v < h.VEnd {
 			out = append(out, v)
 		}
 	}
-	for _, r := range h.Live {
+	for _, r := range h.Visible {
 		out = append(out, r.Batch)
 	}
 	return slices.Compact(slices.Sorted(slices.Values(out)))
 }
 
-// Start of what clients see.
+// Start returns the log start offset that clients must see.
 func (h *History) Start() int64 {
 	if h.Part.Start <= h.Log.Spans[0].PStart {
 		return max(h.Log.Start, h.Log.Spans[0].VStart)
@@ -224,8 +231,8 @@ func (h *History) Start() int64 {
 		return h.Part.Start - o.PStart + o.VStart
 	}
 	for _, b := range h.Part.Batches {
-		at, live := h.place(b)
-		if live {
+		at, visible := h.classify(b)
+		if visible {
 			return max(h.Log.Start, at.V)
 		}
 	}
@@ -235,7 +242,7 @@ func (h *History) Start() int64 {
 	return h.VEnd
 }
 
-// Checkpoint is what the owner would have written now.
+// Checkpoint returns the checkpoint that the mirror would store in the ledger now. A checkpoint says where the log ends.
 func (h *History) Checkpoint() *ledger.Checkpoint {
 	if h.Native {
 		return h.saved
@@ -246,28 +253,27 @@ func (h *History) Checkpoint() *ledger.Checkpoint {
 		Gen:      h.Gen(),
 		Under:    h.Gen(),
 		V:        h.End(),
-		ChainEnd: h.Chain,
+		ChainEnd: h.HoleStart,
 		P:        max(h.PEnd, h.Log.Open().PStart),
 		Position: h.VEnd,
 		EndShown: h.VEnd,
 	}
 }
 
-// End of the last live batch, which may be a transaction's marker that a loss or
-// a cut has left as the last.
+// End returns the end of the last visible batch, as clients see it. After a loss or a truncation, that batch may be a transaction marker.
 func (h *History) End() int64 {
 	if h.Native {
 		return h.VEnd
 	}
 	end := int64(-1)
-	if n := len(h.Live); n > 0 {
-		end = h.Live[n-1].End
+	if n := len(h.Visible); n > 0 {
+		end = h.Visible[n-1].End
 	}
 	for _, b := range h.Part.Batches {
 		if !b.IsControl() {
 			continue
 		}
-		if at, live := h.place(b); live {
+		if at, visible := h.classify(b); visible {
 			end = max(end, at.VEnd)
 		}
 	}
@@ -277,15 +283,14 @@ func (h *History) End() int64 {
 	return end
 }
 
-// LoseAndMirrorAgain is lose followed by what the owner then does: the same
-// source records once more, in a new generation.
+// LoseAndMirrorAgain calls Lose, and then mirrors the lost records from the source again, as the mirror would.
 func (h *History) LoseAndMirrorAgain(n int) {
-	before := slices.Clone(h.Live)
+	before := slices.Clone(h.Visible)
 	h.Lose(n)
-	src := h.Src
-	for i := len(h.Live); i < len(before); {
+	src := h.SourceEpoch
+	for i := len(h.Visible); i < len(before); {
 		r := before[i]
-		h.Src = r.Epoch
+		h.SourceEpoch = r.Epoch
 		h.Time = r.Time
 		n := int(r.End - r.Batch)
 		recs := make([]Record, n)
@@ -294,15 +299,16 @@ func (h *History) LoseAndMirrorAgain(n int) {
 		}
 		h.Put(Batch(h.t, r.Batch, int32(n-1), recs...), r.Batch, int64(n), 0)
 		for j := range recs {
-			h.Live[len(h.Live)-n+j].Value = recs[j].Value
+			h.Visible[len(h.Visible)-n+j].Value = recs[j].Value
 		}
 		i += n
 	}
-	h.Src = src
+	h.SourceEpoch = src
 }
 
-// Show gives the view the history's log, STOPPED when it is.
-func (h *History) Show(b *Destination) {
+// Publish stores the partition's current mapping of offsets in b's fake ledger. The partition's state becomes STOPPED after a failover, and
+// otherwise MIRRORING.
+func (h *History) Publish(b *Destination) {
 	lp := b.Mirror("m", 0, h.Log)
 	lp.Record.State = epoch.StateMirroring
 	if h.Native {
@@ -310,16 +316,17 @@ func (h *History) Show(b *Destination) {
 	}
 }
 
-// LogOf is a log with one mirrored span from v 0 and p 0, generation 1, under
-// physical epoch 5, source epoch 3 from offset 0.
+// LogOf returns the mapping of offsets for a partition that is mirrored from offset 0 into an empty log. It has one span, with generation
+// number 1. The destination's leader epoch is 5, and the source's leader epoch is 3.
 func LogOf(t require.TestingT) *epoch.Log {
 	l, err := (&epoch.Log{Bump: 10}).Restart(0, 0, 5, 1)
 	require.NoError(t, err)
 	return l.WithEpoch(3, 0)
 }
 
-// place reports whether a batch is live and lies before the dead end of its span.
-func (h *History) place(b protocol.Batch) (epoch.Placed, bool) {
+// classify returns where clients see a batch, and whether the batch is visible. A batch is hidden if the log's rules hide it, or if it lies
+// in the truncated tail of its span.
+func (h *History) classify(b protocol.Batch) (epoch.Placed, bool) {
 	e := epoch.Batch{P: b.BaseOffset(), Count: b.NextOffset() - b.BaseOffset(), PEpoch: b.PartitionLeaderEpoch(), Control: b.IsControl()}
 	if s, ok := b.ReadStamp(); ok {
 		e.Stamped = true
@@ -332,8 +339,8 @@ func (h *History) place(b protocol.Batch) (epoch.Placed, bool) {
 	if e.Flags&epoch.FlagRenumbered == 0 {
 		e.VCount = e.Count
 	}
-	at, verdict := h.Log.Classify(e)
-	if verdict != epoch.Live {
+	at, class := h.Log.Classify(e)
+	if class != epoch.Live {
 		return at, false
 	}
 	end := h.Log.Spans[at.Span].PEnd

@@ -11,18 +11,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
-// Patience bounds a wait for something that must happen.
-const Patience = 3 * time.Minute
+// WaitLimit is how long a test waits for something that must happen.
+const WaitLimit = 3 * time.Minute
 
-// LeakCheck fails the test when it leaves goroutines or files behind. It must
-// be called before anything is started.
+// LeakCheck fails the test if it leaks goroutines or open files. Call it before the test starts anything.
 func LeakCheck(t *testing.T) {
 	t.Helper()
 	before := OpenFiles(t)
 	goroutines := goleak.IgnoreCurrent()
 	t.Cleanup(func() {
 		leaktest.None(t, goroutines)
-		require.Eventually(t, func() bool { return OpenFiles(t) <= before }, Patience, 5*time.Millisecond, "files were left open")
+		require.Eventually(t, func() bool { return OpenFiles(t) <= before }, WaitLimit, 5*time.Millisecond, "files were left open")
 	})
 }
 

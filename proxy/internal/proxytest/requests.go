@@ -8,11 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// MirrorRequests name the mirror topic m in every API that has a handler, in the
-// lowest, a middle and the highest version.
-func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [16]byte) (out []kmsg.Request) {
+// MirrorRequests returns requests for the mirrored topic "m", for every API for which the proxy has a handler. Each API gets a request in
+// its lowest version, in a middle version and in its highest version.
+func MirrorRequests(t testing.TB, hasHandler func(protocol.RequestHeader) bool, id [16]byte) (out []kmsg.Request) {
 	for _, api := range protocol.APIs() {
-		if !takes(protocol.RequestHeader{Key: api.Key}) {
+		if !hasHandler(protocol.RequestHeader{Key: api.Key}) {
 			continue
 		}
 		for _, v := range []int16{api.Min, (api.Min + api.Max) / 2, api.Max} {
@@ -111,12 +111,13 @@ func MirrorRequests(t testing.TB, takes func(protocol.RequestHeader) bool, id [1
 	return out
 }
 
-// SetConfig returns the change that sets one config.
+// SetConfig returns an entry of an IncrementalAlterConfigs request that sets one config.
 func SetConfig(name, value string) kmsg.IncrementalAlterConfigsRequestResourceConfig {
 	return kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: &value}
 }
 
-// ProduceReq writes records to partition 0 of the topics "m" and "other".
+// ProduceReq returns a Produce request for partition 0 of the topics "m" and "other". A topic is included only if topics has records for
+// it.
 func ProduceReq(acks int16, topics map[string][]byte) *kmsg.ProduceRequest {
 	q := kmsg.NewPtrProduceRequest()
 	q.Version = 9
@@ -132,7 +133,7 @@ func ProduceReq(acks int16, topics map[string][]byte) *kmsg.ProduceRequest {
 	return q
 }
 
-// FetchOne asks for one partition.
+// FetchOne returns a Fetch request for partition 0 of one topic.
 func FetchOne(version int16, topic string, id [16]byte, offset int64, maxBytes int32) *kmsg.FetchRequest {
 	q := kmsg.NewPtrFetchRequest()
 	q.Version = version

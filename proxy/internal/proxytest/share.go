@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// These are the types of acknowledgement.
+// These are the acknowledgement types of share groups.
 const (
 	Gap int8 = iota
 	Accept
@@ -18,32 +18,34 @@ const (
 	Renew
 )
 
-// Shared is the state of one offset for a share group.
-type Shared struct {
+// ShareState is the delivery state that a test's simulated broker keeps for one offset of a share group: which member has locked the
+// offset, how often it was delivered, and whether it is acknowledged.
+type ShareState struct {
 	Owner      string // the member that has the lock
 	Deliveries int16
 	Done       bool
-	Type       int8 // of the acknowledgement that has ended it
+	Type       int8 // the type of the last acknowledgement that released the lock
 }
 
-// ShareBroker keeps one share group's state for partition 0 of each topic, by the rules of Kafka's SharePartition. It
-// fails the test for a request that a broker would call invalid.
+// ShareBroker adds share groups to the simulated [Broker] of the proxy's tests. It keeps one share group's state for partition 0 of each
+// topic, by the rules of Kafka's SharePartition. It fails the test if it gets a request that a real broker would reject as invalid.
 type ShareBroker struct {
 	b        *Broker
-	state    map[[16]byte]map[int64]*Shared
+	state    map[[16]byte]map[int64]*ShareState
 	sessions map[string]*shareSession
-	// OnFetch runs before records are acquired, as if it happened during a long poll.
+	// OnFetch, if set, is called before a ShareFetch acquires records. A test uses it to simulate an event during a long poll.
 	OnFetch func()
 }
 
+// shareSession is one member's share session (KIP-932) on a test's simulated broker, with the session's epoch and topics.
 type shareSession struct {
 	epoch  int32
 	topics map[[16]byte]bool
 }
 
-// NewShareBroker makes b answer ShareFetch and ShareAcknowledge.
+// NewShareBroker makes b respond to ShareFetch and ShareAcknowledge.
 func NewShareBroker(b *Broker) *ShareBroker {
-	s := &ShareBroker{b: b, state: map[[16]byte]map[int64]*Shared{}, sessions: map[string]*shareSession{}}
+	s := &ShareBroker{b: b, state: map[[16]byte]map[int64]*ShareState{}, sessions: map[string]*shareSession{}}
 	others := b.admin
 	b.admin = func(req kmsg.Request) kmsg.Response {
 		switch q := req.(type) {
@@ -57,18 +59,18 @@ func NewShareBroker(b *Broker) *ShareBroker {
 	return s
 }
 
-// At returns the state of a physical offset.
-func (s *ShareBroker) At(id [16]byte, offset int64) *Shared {
+// At returns the state of one offset of the broker's log.
+func (s *ShareBroker) At(id [16]byte, offset int64) *ShareState {
 	if s.state[id] == nil {
-		s.state[id] = map[int64]*Shared{}
+		s.state[id] = map[int64]*ShareState{}
 	}
 	if s.state[id][offset] == nil {
-		s.state[id][offset] = &Shared{}
+		s.state[id][offset] = &ShareState{}
 	}
 	return s.state[id][offset]
 }
 
-// Start returns the group's physical start offset.
+// Start returns the share group's start offset, in the broker's offsets.
 func (s *ShareBroker) Start(id [16]byte) int64 {
 	at := s.b.Part(s.b.IDs[id], 0).Start
 	for s.At(id, at).Done {
@@ -102,7 +104,7 @@ func (s *ShareBroker) session(member string, epoch int32) *shareSession {
 }
 
 func (s *ShareBroker) apply(member string, id [16]byte, acks []kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) int16 {
-	types := map[*Shared]int8{}
+	types := map[*ShareState]int8{}
 	last := int64(-1)
 	for _, a := range acks {
 		n := int64(len(a.AcknowledgeTypes))
@@ -183,7 +185,7 @@ func (s *ShareBroker) fetch(q *kmsg.ShareFetchRequest) kmsg.Response {
 	return r
 }
 
-// acquire locks the first offsets that are free, also those that the cleaner has emptied.
+// acquire locks the first available offsets for a member, including offsets whose records the log cleaner has removed.
 func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.ShareFetchResponseTopicPartition) {
 	part := s.b.Part(s.b.IDs[id], 0)
 	at := part.Start
@@ -200,7 +202,7 @@ func (s *ShareBroker) acquire(member string, id [16]byte, most int32, a *kmsg.Sh
 			}
 			n := len(a.AcquiredRecords) - 1
 			if n >= 0 && a.AcquiredRecords[n].LastOffset == at-1 && a.AcquiredRecords[n].DeliveryCount == o.Deliveries {
-				// The offset continues the last range, and has been delivered as often.
+				// The offset directly follows the last range, and has the same delivery count.
 				a.AcquiredRecords[n].LastOffset = at
 			} else {
 				a.AcquiredRecords = append(a.AcquiredRecords, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{

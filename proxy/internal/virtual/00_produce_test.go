@@ -87,7 +87,7 @@ func TestM14StampsFromClients(t *testing.T) {
 // H8: a Produce answer is mapped by the span that contains its base.
 func TestH8ProduceToStopped(t *testing.T) {
 	b, h := chainBench(t)
-	h.Foreign(5)
+	h.WriteDirectly(5)
 	stopped(t, b, h)
 	a := produceOne(b, proxytest.Dense(t, 0, 1, 5))
 	require.Zero(t, a.ErrorCode)

@@ -27,7 +27,7 @@ func retainedLog(t *testing.T) (*bench, *proxytest.History) {
 		h.TakeOver()
 	}
 	h.Append(5, 0)
-	h.Retain(10)
+	h.DeleteBelow(10)
 	b.Mirror("m", 0, h.Log).Checkpoint = h.Checkpoint()
 	return b, h
 }
@@ -80,8 +80,8 @@ func TestFollowerLeavesVerdictsToTheLeader(t *testing.T) {
 
 func TestFollowerOfAStoppedPartition(t *testing.T) {
 	b, h := retainedLog(t)
-	h.Stop(1, 10)
-	h.Show(b.Destination)
+	h.FailOverLegacy(1, 10)
+	h.Publish(b.Destination)
 	h.Part.Follower = true
 	require.Len(t, offsetsBetween(b, "near", 200, 205), 5)
 	require.EqualValues(t, 2, fromRack(b, "near", 205).PreferredReadReplica, "only the leader can vouch for the hole")
@@ -113,7 +113,7 @@ func TestLateRemoteReadIsNoEnd(t *testing.T) {
 		require.Equal(t, retryLater, offsetsOf(b, 7, 1).ErrorCode)
 		require.Equal(t, retryLater, fromRack(b, "", 60).ErrorCode)
 
-		h.Part.RemoteTakes = 400
+		h.Part.RemoteDelayMillis = 400
 		require.EqualValues(t, 10, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
 		require.EqualValues(t, 10, offsetsOf(b, 7, 1).Offset)
 		require.Zero(t, fromRack(b, "", 60).ErrorCode) // the look-up uses up this request's wait
@@ -125,7 +125,7 @@ func TestLocalRecordsNeedNoRemoteRead(t *testing.T) {
 	b, h := retainedLog(t)
 	h.Append(5, 0)
 	h.Append(5, 0)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	h.Part.EmptyBelow = 200
 	began := b.now
 	require.Len(t, offsetsBetween(b, "", 205, 215), 10)
@@ -207,8 +207,8 @@ func TestReadersPassAnEmptiedBatch(t *testing.T) {
 
 func TestReaderPassesAFinalMarkerAtOnce(t *testing.T) {
 	b, h := retainedLog(t)
-	h.Stop(1, 10)
-	h.Show(b.Destination)
+	h.FailOverLegacy(1, 10)
+	h.Publish(b.Destination)
 	began := b.now
 	require.Len(t, offsetsBetween(b, "", 10, 206), 195)
 	require.Equal(t, began, b.now)
@@ -220,8 +220,8 @@ func TestWaitingReaderNoticesTheStop(t *testing.T) {
 	b.View.Partition("m", 0).Record.State = epoch.StateStopping
 	b.onWait = func() {
 		b.onWait = nil
-		h.Stop(1, 10)
-		h.Show(b.Destination)
+		h.FailOverLegacy(1, 10)
+		h.Publish(b.Destination)
 	}
 	q := proxytest.FetchOne(12, "m", [16]byte{}, 205, 1000)
 	q.MaxWaitMillis = 15_000

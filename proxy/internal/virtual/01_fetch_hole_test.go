@@ -60,15 +60,15 @@ func TestH11RecordsAndMarkersLeadToEveryEnd(t *testing.T) {
 		"a take-over behind the markers":      {6, 6, false, func(h *proxytest.History) { h.VEnd = 6; h.TakeOver() }},
 		"a take-over before their checkpoint": {4, 6, false, func(h *proxytest.History) { h.VEnd = 6; h.TakeOver() }},
 		"an aborted transaction after that":   {9, 9, false, func(h *proxytest.History) { h.VEnd = 6; h.TakeOver() }},
-		"stopped":                             {4, 6, false, func(h *proxytest.History) { h.StopBare(2, 100) }},
-		"mirrored again":                      {4, 6, false, func(h *proxytest.History) { h.StopBare(2, 100); h.StartAgain(6) }},
+		"stopped":                             {4, 6, false, func(h *proxytest.History) { h.FailOver(2, 100) }},
+		"mirrored again":                      {4, 6, false, func(h *proxytest.History) { h.FailOver(2, 100); h.FailBack(6) }},
 		"a late write": {4, 7, true, func(h *proxytest.History) {
-			h.StopBare(0, 100)
+			h.FailOver(0, 100)
 			h.Part.Put(proxytest.Stamp(t, proxytest.Dense(t, 0, 3, h.Time), protocol.Stamp{V: 4, Gen: 1, Epoch: 3}))
 		}},
 		"levelled": {4, 25, true, func(h *proxytest.History) {
-			h.Foreign(20)
-			h.StopBare(0, 100)
+			h.WriteDirectly(20)
+			h.FailOver(0, 100)
 			h.Write(1, -1, false)
 			var err error
 			h.Log, err = h.Log.Level(h.Part.End(), nil)
@@ -80,7 +80,7 @@ func TestH11RecordsAndMarkersLeadToEveryEnd(t *testing.T) {
 			emptied := protocol.HoleBatch(4, 6, last.PartitionLeaderEpoch())
 			copy(emptied[43:57], (*last)[43:57]) // the producer's fields, which hold the stamp
 			*last = emptied
-			h.StopBare(0, 100)
+			h.FailOver(0, 100)
 			h.Write(1, -1, false)
 		}},
 	} {
@@ -94,7 +94,7 @@ func TestH11RecordsAndMarkersLeadToEveryEnd(t *testing.T) {
 			if c.told > 6 {
 				cp.Under = h.Gen()
 			}
-			h.Show(b.Destination)
+			h.Publish(b.Destination)
 			b.View.Partition("m", 0).Checkpoint = cp
 			require.Equal(t, c.end, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
 			for level := range int8(2) {
@@ -103,7 +103,7 @@ func TestH11RecordsAndMarkersLeadToEveryEnd(t *testing.T) {
 				position, _, markers := readByRecords(t, b, 10, level)
 				if c.own {
 					require.Zero(t, markers, "kafka-go would deliver a record that nobody has written")
-					require.Equal(t, h.Live[len(h.Live)-1].End, position)
+					require.Equal(t, h.Visible[len(h.Visible)-1].End, position)
 				} else {
 					require.Equal(t, c.end, position)
 				}

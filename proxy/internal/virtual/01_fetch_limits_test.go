@@ -21,7 +21,7 @@ func appendMerged(t require.TestingT, h *proxytest.History, hole int64, n, step 
 	v := h.VEnd + hole
 	for i := range n {
 		b := proxytest.Dense(t, v+int64(i*step), 1, h.Time+int64(i))
-		b.RestoreLogAppend(b.BaseOffset(), h.Src)
+		b.RestoreLogAppend(b.BaseOffset(), h.SourceEpoch)
 		parts, deltas = append(parts, b), append(deltas, i*step)
 	}
 	b, err := protocol.NewRecoder(protocol.DefaultMaxOut).MergeSparseAs(protocol.CodecSnappy, parts)
@@ -33,7 +33,7 @@ func TestAnswersKeepBothLimits(t *testing.T) {
 	require.Len(t, protocol.MarkerBatch(0, 0), markerSize)
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)
-		want, got := map[string][]proxytest.LiveRecord{}, map[string][]proxytest.LiveRecord{}
+		want, got := map[string][]proxytest.VisibleRecord{}, map[string][]proxytest.VisibleRecord{}
 		ends, at := map[string]int64{"plain": 12}, map[string]int64{}
 		for i := range int64(6) {
 			b.Broker.Part("plain", 0).Put(proxytest.Dense(rt, 2*i, 2, 5))
@@ -48,16 +48,16 @@ func TestAnswersKeepBothLimits(t *testing.T) {
 				case 3:
 					h.AppendHoles(hole, 5, 1, 3)
 				case 4:
-					h.Foreign(2)
+					h.WriteDirectly(2)
 				case 5:
 					h.TakeOver()
 				default:
 					appendMerged(rt, h, hole, rapid.Int32Range(2, 20).Draw(rt, "n"), rapid.Int32Range(1, 3).Draw(rt, "step"))
 				}
 			}
-			h.StopBare(2, 100)
+			h.FailOver(2, 100)
 			b.Mirror(topic, 0, h.Log)
-			want[topic], ends[topic] = h.Live, h.Log.Open().VStart
+			want[topic], ends[topic] = h.Visible, h.Log.Open().VStart
 		}
 		order := rapid.Permutation([]string{"m", "n", "plain"}).Draw(rt, "order")
 		for moved := true; moved; {
@@ -90,13 +90,13 @@ func TestAnswersKeepBothLimits(t *testing.T) {
 }
 
 // limitedSharer mirrors 30 records as one batch. It also returns a function that fetches up to 400 bytes.
-func limitedSharer(t *testing.T) (*bench, *proxytest.History, *sharer, func() []proxytest.LiveRecord) {
+func limitedSharer(t *testing.T) (*bench, *proxytest.History, *sharer, func() []proxytest.VisibleRecord) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	appendMerged(t, h, 0, 30, 2)
-	h.Show(b.Destination)
-	m := newSharer(t, b, proxytest.NewShareBroker(b.Broker), "a", b.ID("m", 1))
-	return b, h, m, func() (got []proxytest.LiveRecord) {
+	h.Publish(b.Destination)
+	m := newSharer(t, b, proxytest.NewShareBroker(b.Broker), "a", b.SetTopicID("m", 1))
+	return b, h, m, func() (got []proxytest.VisibleRecord) {
 		q := m.fetchRequest(20, m.finish(func(int64) int8 { return proxytest.Accept })...)
 		q.MaxBytes = 400
 		r := respond[*kmsg.ShareFetchResponse](b, q)
@@ -118,19 +118,19 @@ func limitedSharer(t *testing.T) (*bench, *proxytest.History, *sharer, func() []
 
 func TestShareAnswersKeepTheirLimitAndUseUpNoDelivery(t *testing.T) {
 	_, h, m, fetch := limitedSharer(t)
-	var all []proxytest.LiveRecord
+	var all []proxytest.VisibleRecord
 	for got := fetch(); len(got) > 0; got = fetch() {
 		all = append(all, got...)
 	}
-	require.Equal(t, records(h.Live), records(all))
+	require.Equal(t, records(h.Visible), records(all))
 	require.EqualValues(t, 30, m.broker.Start(m.id))
 }
 
 func TestACutTakesAMembersSurplus(t *testing.T) {
 	b, h, m, fetch := limitedSharer(t)
 	require.NotEmpty(t, fetch())
-	h.Cut(0)
-	h.Show(b.Destination)
+	h.Truncate(0)
+	h.Publish(b.Destination)
 	for range 4 {
 		require.Empty(t, fetch())
 	}

@@ -53,7 +53,7 @@ func TestM3HiddenBatchesAndSessions(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(2, 0)
 	for range 300 {
-		h.Foreign(1)
+		h.WriteDirectly(1)
 	}
 	h.Append(1, 0)
 	b.Mirror("m", 0, h.Log)
@@ -95,7 +95,7 @@ func TestM3CutDuringLongPoll(t *testing.T) {
 	r := b.fetch(sessionFetch(0, 0, w))
 	require.Zero(t, only(t, r).ErrorCode)
 	b.onWait = func() {
-		h.Cut(5)
+		h.Truncate(5)
 		b.Mirror("m", 0, h.Log)
 		b.onWait = nil
 	}
@@ -103,7 +103,7 @@ func TestM3CutDuringLongPoll(t *testing.T) {
 	require.Equal(t, kerr.FencedLeaderEpoch.Code, only(t, r).ErrorCode)
 
 	// And with the new epoch: divergence, from the virtual chain.
-	h.Src = 4
+	h.SourceEpoch = 4
 	h.Append(6, 0)
 	b.Mirror("m", 0, h.Log)
 	w.Partitions[0].CurrentLeaderEpoch, w.Partitions[0].LastFetchedEpoch = 16, 3
@@ -147,7 +147,7 @@ func TestFetchSessions(t *testing.T) {
 	q.ForgottenTopics = []kmsg.FetchRequestForgottenTopic{{Topic: "m", Partitions: []int32{0}}}
 	require.Empty(t, b.fetch(q).Topics)
 	// By id now, in a session by name.
-	mid := b.ID("m", 7)
+	mid := b.SetTopicID("m", 7)
 	q = proxytest.FetchOne(13, "", mid, 0, 100)
 	q.SessionID, q.SessionEpoch = id, 4
 	require.Equal(t, kerr.FetchSessionTopicIDError.Code, b.fetch(q).ErrorCode)
@@ -271,7 +271,7 @@ func TestH14HighWatermark(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(100, 0)
 	h.Append(50, 0)
-	h.Foreign(50)
+	h.WriteDirectly(50)
 	h.TakeOver()
 	h.Append(10, 0)
 	lp := b.Mirror("m", 0, h.Log)
@@ -296,7 +296,7 @@ func TestH16OpenTransactionInMirroredSpan(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
 	h.Part.LSO = 3
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	h.Append(2, 0)
 	b.Mirror("m", 0, h.Log)
 	other := b.Broker.Part("other", 0)
@@ -304,7 +304,7 @@ func TestH16OpenTransactionInMirroredSpan(t *testing.T) {
 	other.LSO = 0
 	alarms := 0
 	b.h.count.OpenTxn = func(string, int32) { alarms++ }
-	var got []proxytest.LiveRecord
+	var got []proxytest.VisibleRecord
 	pos := int64(0)
 	for range 4 {
 		q := sessionFetch(0, -1, wants("m", 0, pos), wants("other", 0, 0))
@@ -333,7 +333,7 @@ func TestH16AbortedRecordsStayHiddenAfterTheStop(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
 	h.Part.LSO = 3
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	b.Mirror("m", 0, h.Log)
 	committed := func(from int64) kmsg.FetchResponseTopicPartition {
 		q := sessionFetch(0, -1, wants("m", 0, from))
@@ -342,9 +342,9 @@ func TestH16AbortedRecordsStayHiddenAfterTheStop(t *testing.T) {
 	}
 	committed(0)
 	h.Part.LSO = -1
-	h.StopBare(0, 10)
+	h.FailOver(0, 10)
 	h.Transact(true, 2)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	got := committed(3)
 	require.NotEmpty(t, got.RecordBatches)
 	require.Len(t, got.AbortedTransactions, 1)
@@ -358,11 +358,11 @@ func TestH16LeftOutTheSecondTime(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
 	h.Part.LSO = 3
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	h.Append(2, 0)
 	b.Mirror("m", 0, h.Log)
 	uncommitted := 0
-	b.Broker.LeaveOut = func(q *kmsg.FetchRequest, _ string, _ int32) bool {
+	b.Broker.Omit = func(q *kmsg.FetchRequest, _ string, _ int32) bool {
 		if q.MaxBytes > 1 && q.IsolationLevel == 0 && q.Version > 12 {
 			uncommitted++
 			return true
@@ -372,7 +372,7 @@ func TestH16LeftOutTheSecondTime(t *testing.T) {
 	q := sessionFetch(0, -1, wants("m", 0, 3))
 	q.IsolationLevel = 1
 	q.SetVersion(13)
-	q.Topics[0].TopicID = b.ID("m", 7)
+	q.Topics[0].TopicID = b.SetTopicID("m", 7)
 	for _, rt := range b.fetch(q).Topics {
 		require.Empty(t, rt.Partitions, "the broker said nothing of it")
 	}
@@ -444,7 +444,7 @@ func TestH2GapStopsReaders(t *testing.T) {
 	h.Append(3, 0)
 	lost := *h
 	h.Append(2, 0)                                                                                      // v3..4, refused by the broker
-	h.Part.Batches, h.Live = h.Part.Batches[:1], lost.Live                                              // gone
+	h.Part.Batches, h.Visible = h.Part.Batches[:1], lost.Visible                                        // gone
 	h.Part.Put(proxytest.Stamp(t, proxytest.Dense(t, 5, 2, 1), protocol.Stamp{V: 5, Gen: 1, Epoch: 3})) // v5..6 landed
 	b.Mirror("m", 0, h.Log)
 	began := b.now
@@ -457,7 +457,7 @@ func TestH2GapStopsReaders(t *testing.T) {
 
 	// The owner rules: new generation at 3.
 	h.VEnd = lost.VEnd
-	h.Chain = lost.Chain
+	h.HoleStart = lost.HoleStart
 	h.PEnd = lost.PEnd
 	h.TakeOver()
 	h.Append(4, 0)
@@ -474,7 +474,7 @@ func TestEpochNotReadBack(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(2, 0)
 	b.Mirror("m", 0, h.Log)
-	h.Src = 9
+	h.SourceEpoch = 9
 	h.Append(2, 0)
 	p := only(t, b.fetch(proxytest.FetchOne(11, "m", [16]byte{}, 2, 1<<20)))
 	require.Zero(t, p.ErrorCode)
@@ -498,7 +498,7 @@ func TestPhysicalOutOfRange(t *testing.T) {
 	recs, next := readBatches(t, only(t, b.fetch(q)).RecordBatches)
 	require.Len(t, recs, 2)
 	q.Topics[0].Partitions[0].FetchOffset = next
-	h.Retain(6) // retention takes what the client stands at
+	h.DeleteBelow(6) // retention takes what the client stands at
 	require.Equal(t, kerr.OffsetOutOfRange.Code, only(t, b.fetch(q)).ErrorCode, "virtually out of range, too")
 	q.Topics[0].Partitions[0].FetchOffset = 6
 	recs, _ = readBatches(t, only(t, b.fetch(q)).RecordBatches)
@@ -519,7 +519,7 @@ func TestM22StrangeTopicID(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(2, 0)
 	b.Mirror("m", 0, h.Log)
-	known := b.ID("m", 1)
+	known := b.SetTopicID("m", 1)
 	require.Zero(t, only(t, b.fetch(proxytest.FetchOne(13, "", known, 0, 1000))).ErrorCode)
 	again := [16]byte{15: 2}
 	b.Broker.IDs[again] = "m"
@@ -573,7 +573,7 @@ func TestLongPollEndsWithData(t *testing.T) {
 	b.Mirror("m", 0, h.Log)
 	b.onWait = func() {
 		b.onWait = nil
-		h.Foreign(3)
+		h.WriteDirectly(3)
 		h.Append(1, 0)
 		b.Mirror("m", 0, h.Log)
 	}
@@ -614,7 +614,7 @@ func TestNewGenerationDuringLongPoll(t *testing.T) {
 		require.NoError(t, err)
 		h.Log, err = h.Log.Cut(5, h.Part.End(), h.Part.Epoch, gen)
 		require.NoError(t, err)
-		h.VEnd, h.Chain, h.PEnd = 5, 5, h.Part.End()
+		h.VEnd, h.HoleStart, h.PEnd = 5, 5, h.Part.End()
 		h.Append(13, 0) // 5 … 17
 		h.Append(2, 0)
 		b.Mirror("m", 0, h.Log).Live.Publish(ledger.Tail{

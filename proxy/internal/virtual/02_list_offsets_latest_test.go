@@ -28,7 +28,7 @@ func newGrowingCopy(t *testing.T, markers int64) growingCopy {
 
 func (c growingCopy) storeCheckpoint(markers int64) {
 	cp := c.Checkpoint()
-	cp.Position, cp.LastEpoch = cp.V+markers, c.Src
+	cp.Position, cp.LastEpoch = cp.V+markers, c.SourceEpoch
 	c.Mirror("m", 0, c.Log).Checkpoint = cp
 }
 
@@ -101,7 +101,7 @@ func TestH34ACheckpointIsAheadOfTheFollowers(t *testing.T) {
 	t.Run("a follower is elected, and the records are lost", func(t *testing.T) {
 		c := ahead(t, 1)
 		c.Part.Truncate(1)
-		c.Part.Lead(c.Part.Epoch + 1)
+		c.Part.SetLeaderEpoch(c.Part.Epoch + 1)
 		c.endsAt(4)
 	})
 }
@@ -109,7 +109,7 @@ func TestH34ACheckpointIsAheadOfTheFollowers(t *testing.T) {
 func TestH34InstancesAgreeAfterAnUnnoticedElection(t *testing.T) {
 	c := newGrowingCopy(t, 0)
 	c.Append(2, 0)
-	c.Part.Lead(c.Part.Epoch + 1)
+	c.Part.SetLeaderEpoch(c.Part.Epoch + 1)
 	c.Append(3, 0)
 	c.endsAt(6)
 	c.publishTail() // now this is the owner, to which the broker has confirmed the dead batch
@@ -122,6 +122,6 @@ func TestH34AnElectionLowersNoEndForAClientThatMayOnlyDescribe(t *testing.T) {
 	c.Append(2, 0)
 	c.publishTail()
 	c.endsAt(6)
-	c.Part.Lead(c.Part.Epoch + 1)
+	c.Part.SetLeaderEpoch(c.Part.Epoch + 1)
 	c.endsAt(6)
 }

@@ -43,17 +43,17 @@ func TestListOffsetsSpeaksOfTheLiveRecords(t *testing.T) {
 		b := newBenchOn(t, rt)
 		h := drawHistory(rt, b.Broker.Part("m", 0))
 		if rapid.Bool().Draw(rt, "retention") && len(h.Part.Batches) > 0 {
-			h.Retain(h.Part.Batches[rapid.IntRange(0, len(h.Part.Batches)-1).Draw(rt, "from")].BaseOffset())
+			h.DeleteBelow(h.Part.Batches[rapid.IntRange(0, len(h.Part.Batches)-1).Draw(rt, "from")].BaseOffset())
 		}
 		h.Time = 9_000_000
 		if !h.Native && rapid.Bool().Draw(rt, "farFuture") {
-			h.Foreign(1) // a dead record far in the future (M8)
+			h.WriteDirectly(1) // a dead record far in the future (M8)
 			h.Time = 1000
 			h.Append(2, 0)
 			h.Append(1, 2)
 		}
 		lp := b.Mirror("m", 0, h.Log)
-		if len(h.Live) == 0 || rapid.Bool().Draw(rt, "checkpoint") {
+		if len(h.Visible) == 0 || rapid.Bool().Draw(rt, "checkpoint") {
 			lp.Checkpoint = h.Checkpoint()
 		}
 		if h.Native && rapid.Bool().Draw(rt, "askedBefore") {
@@ -64,7 +64,7 @@ func TestListOffsetsSpeaksOfTheLiveRecords(t *testing.T) {
 			}
 			drawLater(rt, h)
 		}
-		if len(h.Live) == 0 {
+		if len(h.Visible) == 0 {
 			return
 		}
 		checkOffsets(rt, b, h)
@@ -82,13 +82,13 @@ func checkOffsets(rt *rapid.T, b *bench, h *proxytest.History) {
 			require.Equal(rt, epoch, a.LeaderEpoch, what)
 		}
 	}
-	check("latest", offsetsOf(b, version, protocol.TimestampLatest), h.VEnd, -1, h.Joined().Newest())
+	check("latest", offsetsOf(b, version, protocol.TimestampLatest), h.VEnd, -1, h.JoinedEpochs().Newest())
 	first := offsetsOf(b, version, protocol.TimestampEarliest)
-	check("earliest", first, h.Start(), -1, h.Joined().At(h.Start()))
+	check("earliest", first, h.Start(), -1, h.JoinedEpochs().At(h.Start()))
 	for range 3 {
 		ts := rapid.Int64Range(0, 4000).Draw(rt, "ts")
-		want := proxytest.LiveRecord{V: -1, Time: -1, Epoch: -1}
-		for _, r := range h.Live {
+		want := proxytest.VisibleRecord{V: -1, Time: -1, Epoch: -1}
+		for _, r := range h.Visible {
 			if r.Time >= ts {
 				want = r
 				break
@@ -97,8 +97,8 @@ func checkOffsets(rt *rapid.T, b *bench, h *proxytest.History) {
 		check("by time", offsetsOf(b, version, ts), want.V, want.Time, want.Epoch)
 	}
 	if version >= 7 {
-		want := h.Live[0]
-		for _, r := range h.Live {
+		want := h.Visible[0]
+		for _, r := range h.Visible {
 			if r.Time > want.Time {
 				want = r
 			}
@@ -142,14 +142,14 @@ func TestH11CheckpointOfBeforeACut(t *testing.T) {
 	lp.Checkpoint.Position = 9
 	require.EqualValues(t, 2, endBelow(lp, maxOffset).v)
 	require.EqualValues(t, 9, endBelow(lp, maxOffset).position)
-	h.Src++
-	h.Cut(1)
-	h.Foreign(1)
-	h.Cut(1)
-	h.Stop(0, 1)
-	h.Late(1, 1)
-	h.Sync()
-	h.StartAgain(2)
+	h.SourceEpoch++
+	h.Truncate(1)
+	h.WriteDirectly(1)
+	h.Truncate(1)
+	h.FailOverLegacy(0, 1)
+	h.LandDelayed(1, 1)
+	h.UpdateEnd()
+	h.FailBack(2)
 	lp = b.Mirror("m", 0, h.Log)
 	require.EqualValues(t, 2, h.Log.Open().VStart)
 	require.False(t, endBelow(lp, maxOffset).ok)
@@ -164,17 +164,17 @@ func TestH2LatestStopsAtGap(t *testing.T) {
 		b := newBenchOn(t, rt)
 		h := drawHistory(rt, b.Broker.Part("m", 0))
 		if h.Native {
-			h.StartAgain(h.VEnd)
+			h.FailBack(h.VEnd)
 			h.Append(1, 0)
 		}
 		checkpoint := h.Checkpoint()
 		checkpoint.V = h.End()
-		h.Gap()
+		h.LandAfterGap()
 		if rapid.Bool().Draw(rt, "foreign") {
-			h.Foreign(2)
+			h.WriteDirectly(2)
 		}
 		lp := b.Mirror("m", 0, h.Log)
-		if len(h.Live) == 0 || rapid.Bool().Draw(rt, "checkpoint") {
+		if len(h.Visible) == 0 || rapid.Bool().Draw(rt, "checkpoint") {
 			lp.Checkpoint = checkpoint
 		}
 		require.Equal(rt, checkpoint.Position, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
@@ -190,7 +190,7 @@ func TestM7LogStart(t *testing.T) {
 	h := proxytest.NewHistory(t, part)
 	h.Append(5, 2) // v2..6, log start 5 inside it
 	h.Append(5, 0)
-	h.Foreign(30)
+	h.WriteDirectly(30)
 	h.Append(5, 0)
 	h.Log = h.Log.AdvanceStart(5)
 	b.Mirror("m", 0, h.Log)
@@ -203,7 +203,7 @@ func TestM7LogStart(t *testing.T) {
 	f = proxytest.FetchOne(11, "m", [16]byte{}, 4, 1000)
 	require.Equal(t, kerr.OffsetOutOfRange.Code, respond[*kmsg.FetchResponse](b, f).Topics[0].Partitions[0].ErrorCode)
 
-	h.Retain(12) // the first two live batches are gone
+	h.DeleteBelow(12) // the first two live batches are gone
 	require.EqualValues(t, 12, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
 	f = proxytest.FetchOne(11, "m", [16]byte{}, 12, 1000)
 	p = respond[*kmsg.FetchResponse](b, f).Topics[0].Partitions[0]
@@ -219,17 +219,17 @@ func TestM7EpochOfTheStart(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
 	h.Append(2, 0)
-	h.Foreign(1)
-	h.Stop(0, 1)
-	h.Late(1, 1)
-	h.Part.Lead(9)
+	h.WriteDirectly(1)
+	h.FailOverLegacy(0, 1)
+	h.LandDelayed(1, 1)
+	h.Part.SetLeaderEpoch(9)
 	h.Write(1, -1, false)
 	h.Part.Start = 3
 	b.Mirror("m", 0, h.Log)
 	for range 2 { // the second time without reading
 		a := offsetsOf(b, 7, protocol.TimestampEarliest)
 		require.EqualValues(t, 4, a.Offset)
-		require.Equal(t, h.Live[len(h.Live)-1].Epoch, a.LeaderEpoch)
+		require.Equal(t, h.Visible[len(h.Visible)-1].Epoch, a.LeaderEpoch)
 	}
 }
 
@@ -302,7 +302,7 @@ func TestH11TheEndOutlastsANewGeneration(t *testing.T) {
 		want  int64
 	}{
 		"the last batch is written again": {then: func(h *proxytest.History) { h.LoseAndMirrorAgain(1) }, want: 8},
-		"it is not there again yet":       {then: func(h *proxytest.History) { h.Cut(4) }, want: 4},
+		"it is not there again yet":       {then: func(h *proxytest.History) { h.Truncate(4) }, want: 4},
 		"a generation begins lower":       {then: (*proxytest.History).TakeOver, want: 8},
 		"the source has lost the marker":  {then: (*proxytest.History).TakeOver, cutAt: 1, want: 6},
 	} {
@@ -312,7 +312,7 @@ func TestH11TheEndOutlastsANewGeneration(t *testing.T) {
 			h.Append(4, 0)
 			h.Append(2, 0)
 			cp := h.Checkpoint()
-			cp.Position, cp.LastEpoch = 8, h.Src
+			cp.Position, cp.LastEpoch = 8, h.SourceEpoch
 			x.then(h)
 			p := b.Mirror("m", 0, h.Log)
 			p.Checkpoint, p.Record.CutAt = cp, x.cutAt

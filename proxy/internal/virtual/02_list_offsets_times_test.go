@@ -19,7 +19,7 @@ func TestM8DeadTimestamps(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
 	h.Time = 1 << 50
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	for i := range int64(50) {
 		h.Time = 2000 + i
 		h.Append(1, 0)
@@ -34,7 +34,7 @@ func TestM8DeadTimestamps(t *testing.T) {
 	require.EqualValues(t, -1, offsetsOf(b, 7, 5000).Offset)
 	require.EqualValues(t, 45, offsetsOf(b, 7, 2042).Offset)
 	require.Less(t, b.Broker.Reads, 10)
-	for _, q := range b.Broker.Asked {
+	for _, q := range b.Broker.Requests {
 		if q, ok := q.(*kmsg.ListOffsetsRequest); ok {
 			require.Zero(t, q.IsolationLevel, "never read_committed for mirrored spans")
 		}
@@ -49,10 +49,10 @@ func TestM8LearnedBeforeTheDestinationLostATail(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
 	h.Time = 1 << 50
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	h.Time = 1000
-	h.Stop(0, 1)
-	h.Late(1, 1) // at the head of the span, never shown
+	h.FailOverLegacy(0, 1)
+	h.LandDelayed(1, 1) // at the head of the span, never shown
 	h.Time = 2000
 	h.Write(1, -1, false) // v4
 	h.Time = 3000
@@ -78,7 +78,7 @@ func TestM8LearnedBeforeTheDestinationLostATail(t *testing.T) {
 	h.Write(2, -1, false)
 	a := offsetsOf(b, 7, protocol.TimestampEarliest)
 	require.EqualValues(t, 3, a.Offset)
-	require.Equal(t, h.Live[len(h.Live)-1].Epoch, a.LeaderEpoch)
+	require.Equal(t, h.Visible[len(h.Visible)-1].Epoch, a.LeaderEpoch)
 	require.EqualValues(t, 3, offsetsOf(b, 7, 2500).Offset)
 	require.EqualValues(t, 4, offsetsOf(b, 7, 2650).Offset)
 	require.EqualValues(t, -1, offsetsOf(b, 7, 2800).Offset)
@@ -98,11 +98,11 @@ func TestM8LookUpsByTimeAtOnce(t *testing.T) {
 		h.Time = 4000
 		h.Append(2, 0)
 		h.Time = 1 << 40
-		h.Foreign(1)
+		h.WriteDirectly(1)
 		h.Time = 3000
 		h.Append(2, 0)
 		h.Time = 1 << 50
-		h.Foreign(1)
+		h.WriteDirectly(1)
 		h.Time = 2000
 		h.Append(2, 0)
 		b.Mirror("m", 0, h.Log)
@@ -146,7 +146,7 @@ func TestM8LookUpsByTimeAtOnce(t *testing.T) {
 		other.st = &ConnState{}
 		x := b.begin(askOffset(7, protocol.TimestampMax))
 		indexing(b, x, 0)
-		h.Part.Lead(6)
+		h.Part.SetLeaderEpoch(6)
 		require.EqualValues(t, 6, offsetsOf(&other, 7, protocol.TimestampLatest).Offset)
 		require.EqualValues(t, 0, offsetsOf(&other, 7, protocol.TimestampMax).Offset)
 		require.EqualValues(t, 0, answer(b, x))
@@ -167,7 +167,7 @@ func TestM22MadeAnewWithTheSameNumbers(t *testing.T) {
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(2, 0)
 	h.Time = 1 << 50
-	h.Foreign(3)
+	h.WriteDirectly(3)
 	h.Time = 3000
 	h.Append(2, 0)
 	b.Mirror("m", 0, h.Log)
@@ -180,7 +180,7 @@ func TestM22MadeAnewWithTheSameNumbers(t *testing.T) {
 	h = proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
 	h.Time = 1 << 50
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	h.Time = 2000
 	h.Append(2, 0) // v1 and v2, where the dead ones lay
 	p := b.Mirror("m", 0, h.Log)
@@ -202,12 +202,12 @@ func TestM8MaximumAfterRetention(t *testing.T) {
 	h.Time = 3000
 	h.Append(2, 0)
 	h.Time = 1 << 50
-	h.Foreign(1)
+	h.WriteDirectly(1)
 	h.Time = 2000
 	h.Append(2, 0)
 	b.Mirror("m", 0, h.Log)
 	require.EqualValues(t, 0, offsetsOf(b, 7, protocol.TimestampMax).Offset)
-	h.Retain(2)
+	h.DeleteBelow(2)
 	for range 2 {
 		require.EqualValues(t, 2, offsetsOf(b, 7, protocol.TimestampMax).Offset)
 	}
@@ -220,17 +220,17 @@ func TestM7TimesBelowTheStart(t *testing.T) {
 		b := newBench(t)
 		h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 		h.Append(3, 0)
-		h.Stop(0, 1)
+		h.FailOverLegacy(0, 1)
 		h.Time = 2000
 		if far {
 			h.Time = 1 << 50
-			h.Late(1, 1)
+			h.LandDelayed(1, 1)
 			h.Time = 2000
 		}
 		h.Write(3, -1, false)
 		b.Mirror("m", 0, h.Log)
-		h.Part.Start = h.Live[len(h.Live)-1].P + 1
-		first := h.Live[len(h.Live)-2].V
+		h.Part.Start = h.Visible[len(h.Visible)-1].P + 1
+		first := h.Visible[len(h.Visible)-2].V
 		require.Equal(t, first, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
 		require.Equal(t, first, offsetsOf(b, 7, 1500).Offset)
 		require.Equal(t, first, offsetsOf(b, 7, protocol.TimestampMax).Offset)

@@ -128,7 +128,7 @@ func TestH12ShownBeforeANewGeneration(t *testing.T) {
 	before := h.Checkpoint()
 	lost := h.Log.Open().Gen
 	h.TakeOver()
-	h.Late(lost, 3)
+	h.LandDelayed(lost, 3)
 	require.EqualValues(t, 8, b.Broker.Part("m", 0).End())
 	lp := b.Mirror("m", 0, h.Log)
 	code := func(at int64) int16 {
@@ -209,7 +209,7 @@ func TestH12NobodyWaitsForEver(t *testing.T) {
 	b.now, b.View.ReadAt = b.now.Add(aboveEndRecheck), b.View.ReadAt.Add(aboveEndRecheck)
 	require.Zero(t, code(8), "early, still")
 	h.Append(4, 0)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	b.now, b.View.ReadAt = b.now.Add(aboveEndRecheck), b.View.ReadAt.Add(aboveEndRecheck)
 	p := respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 8, 1000)).Topics[0].Partitions[0]
 	require.Zero(t, p.ErrorCode)

@@ -34,13 +34,13 @@ func TestAShareGroupStartsAtTheEndOfAnEmptiedCopy(t *testing.T) {
 func requireStarts(t *testing.T, translator Translator, starts map[int64][]int64) {
 	t.Helper()
 	c := newGrowingCopy(t, 0)
-	c.Foreign(3)
+	c.WriteDirectly(3)
 	c.Append(13, 0)
 	c.storeCheckpoint(1) // the records end at 17, which is 20 at the brokers, and a marker follows
 	proxytest.NewAdminBroker(t, c.Broker)
 	c.h.translator = translator
 	for start, want := range starts {
-		c.Broker.Asked = nil
+		c.Broker.Requests = nil
 		r := respond[*kmsg.AlterShareGroupOffsetsResponse](c.bench, &kmsg.AlterShareGroupOffsetsRequest{
 			GroupID: "g",
 			Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
@@ -48,7 +48,7 @@ func requireStarts(t *testing.T, translator Translator, starts map[int64][]int64
 			},
 		})
 		var sent []int64
-		for _, asked := range c.Broker.Asked {
+		for _, asked := range c.Broker.Requests {
 			if q, ok := asked.(*kmsg.AlterShareGroupOffsetsRequest); ok {
 				sent = append(sent, q.Topics[0].Partitions[0].StartOffset)
 			}

@@ -34,9 +34,9 @@ func TestM17DeleteTopics(t *testing.T) {
 			require.Zero(t, r.Topics[i].ErrorCode)
 		}
 	}
-	require.Equal(t, []string{"x", "y"}, a.Did)
+	require.Equal(t, []string{"x", "y"}, a.Changed)
 
-	id, other := b.ID("m", 1), b.ID("x", 2)
+	id, other := b.SetTopicID("m", 1), b.SetTopicID("x", 2)
 	q = kmsg.NewPtrDeleteTopicsRequest()
 	q.Version = 6
 	for _, id := range [][16]byte{id, other} {
@@ -49,7 +49,7 @@ func TestM17DeleteTopics(t *testing.T) {
 	require.Zero(t, r.Topics[1].ErrorCode)
 
 	// Who may not delete it hears that, and nothing of mirrors.
-	a.May = mayRead
+	a.AuthorizedOps = mayRead
 	r = respond[*kmsg.DeleteTopicsResponse](b, q)
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, r.Topics[0].ErrorCode)
 	require.Nil(t, r.Topics[0].ErrorMessage)
@@ -74,8 +74,8 @@ func TestM17CreatePartitions(t *testing.T) {
 	require.Equal(t, "x", r.Topics[0].Topic)
 	require.Zero(t, r.Topics[0].ErrorCode)
 	require.Equal(t, kerr.PolicyViolation.Code, r.Topics[1].ErrorCode)
-	require.Equal(t, []string{"x"}, a.Did)
-	require.Equal(t, []string{"m"}, a.Tried)
+	require.Equal(t, []string{"x"}, a.Changed)
+	require.Equal(t, []string{"m"}, a.Validated)
 	b.Broker.Deny["m"] = map[int16]int16{0: kerr.TopicAuthorizationFailed.Code}
 	r = respond[*kmsg.CreatePartitionsResponse](b, q)
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, r.Topics[1].ErrorCode)
@@ -116,7 +116,7 @@ func TestM17Configs(t *testing.T) {
 		{"retention.ms", "1", false},
 		{"delete.retention.ms", "1", false},
 	} {
-		a.Did, a.Tried = nil, nil
+		a.Changed, a.Validated = nil, nil
 		q := incrementalReq("m", proxytest.SetConfig("retention.bytes", "7"), proxytest.SetConfig(c.name, c.value))
 		res := b.run(q)
 		require.Equal(t, !c.refused, res.forwarded, c.name)
@@ -130,8 +130,8 @@ func TestM17Configs(t *testing.T) {
 		require.Equal(t, kerr.PolicyViolation.Code, r.Resources[0].ErrorCode)
 		require.Contains(t, *r.Resources[0].ErrorMessage, c.name)
 		require.Zero(t, r.Resources[1].ErrorCode)
-		require.Equal(t, []string{"x"}, a.Did)
-		require.Equal(t, []string{"m"}, a.Tried)
+		require.Equal(t, []string{"x"}, a.Changed)
+		require.Equal(t, []string{"m"}, a.Validated)
 	}
 	drop := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: "max.message.bytes", Op: kmsg.IncrementalAlterConfigOpDelete}
 	require.False(t, b.run(incrementalReq("m", drop)).forwarded)
@@ -155,8 +155,8 @@ func TestM17Configs(t *testing.T) {
 	require.True(t, b.run(incrementalReq("m", proxytest.SetConfig("cleanup.policy", "compact"))).forwarded)
 
 	// With a dead zone before live records compaction stays refused.
-	h.Cut(4)
-	h.Src = 9
+	h.Truncate(4)
+	h.SourceEpoch = 9
 	h.Append(2, 0)
 	stopped(t, b, h)
 	compact := incrementalReq("m", proxytest.SetConfig("cleanup.policy", "compact,delete"))
@@ -172,7 +172,7 @@ func TestM17Configs(t *testing.T) {
 // record is not shown.
 func TestM13DescribeProducers(t *testing.T) {
 	b, h := chainBench(t)
-	h.Foreign(4)
+	h.WriteDirectly(4)
 	ps := h.Part.End()
 	stopped(t, b, h)
 	r := kmsg.NewPtrDescribeProducersResponse()

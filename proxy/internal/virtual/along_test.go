@@ -21,7 +21,7 @@ func TestQuestionsAlongAHistory(t *testing.T) {
 		b := newBenchOn(t, rt)
 		h := proxytest.NewHistory(rt, b.Broker.Part("m", 0))
 		b.Mirror("m", 0, h.Log)
-		id := b.ID("m", 1)
+		id := b.SetTopicID("m", 1)
 		conns := []*ConnState{{}, {}}
 		stood := [][]int64{{0}, {0}} // where each stood, newest last
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
@@ -31,13 +31,13 @@ func TestQuestionsAlongAHistory(t *testing.T) {
 				continue
 			case op == 6:
 				if n := len(h.Part.Batches); n > 0 {
-					h.Retain(h.Part.Batches[rapid.IntRange(0, n-1).Draw(rt, "from")].BaseOffset())
+					h.DeleteBelow(h.Part.Batches[rapid.IntRange(0, n-1).Draw(rt, "from")].BaseOffset())
 				}
 				continue
 			}
 			lp := b.Mirror("m", 0, h.Log)
 			lp.Live = &ledger.LocalState{}
-			if knows := rapid.IntRange(0, 2).Draw(rt, "knows"); knows == 1 || len(h.Live) == 0 {
+			if knows := rapid.IntRange(0, 2).Draw(rt, "knows"); knows == 1 || len(h.Visible) == 0 {
 				lp.Checkpoint = h.Checkpoint()
 			} else if knows == 2 && !h.Native {
 				lp.Live.Publish(ledger.Tail{
@@ -51,7 +51,7 @@ func TestQuestionsAlongAHistory(t *testing.T) {
 			i := rapid.IntRange(0, 1).Draw(rt, "conn")
 			b.st = conns[i]
 			if rapid.Bool().Draw(rt, "offsets") {
-				if len(h.Live) > 0 {
+				if len(h.Visible) > 0 {
 					checkOffsets(rt, b, h)
 				}
 				continue

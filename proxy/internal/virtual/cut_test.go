@@ -18,8 +18,8 @@ import (
 func cutBench(t *testing.T) (b *bench, cut func()) {
 	b, h := chainBench(t)
 	return b, func() {
-		h.Cut(9)
-		h.Src = 8
+		h.Truncate(9)
+		h.SourceEpoch = 8
 		h.Append(3, 0)
 		h.Append(3, 0)
 		b.Mirror("m", 0, h.Log)
@@ -72,7 +72,7 @@ func TestM2CutBeforeTheAnswer(t *testing.T) {
 	b, h := chainBench(t)
 	b.Broker.OnFetch = func() {
 		b.Broker.OnFetch = nil
-		h.Cut(9)
+		h.Truncate(9)
 		b.Mirror("m", 0, h.Log)
 	}
 	p := only(t, b.fetch(cutFetch(12, 9, 15, 5)))

@@ -85,10 +85,10 @@ func (x *scriptedExchange) offloaded() bool {
 // recorded is the body of a request, and the answers that the simulated broker
 // gives to what its handler asks.
 func (b *bench) recorded(req kmsg.Request) (body, answers []byte) {
-	b.Broker.Asked = nil
+	b.Broker.Requests = nil
 	b.run(req)
-	for _, q := range b.Broker.Asked {
-		a := b.Broker.Answer(q).AppendTo(nil)
+	for _, q := range b.Broker.Requests {
+		a := b.Broker.Respond(q).AppendTo(nil)
 		answers = append(binary.BigEndian.AppendUint16(answers, uint16(len(a))), a...)
 	}
 	return req.AppendTo(nil), answers
@@ -101,16 +101,16 @@ func FuzzHandlers(f *testing.F) {
 		b := newBench(t)
 		h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 		h.Append(4, 0)
-		h.Src = 5
+		h.SourceEpoch = 5
 		h.Append(5, 0)
-		h.Src = 7
+		h.SourceEpoch = 7
 		h.Append(3, 0)
 		if native {
-			h.Foreign(2)
-			h.Stop(0, 100)
+			h.WriteDirectly(2)
+			h.FailOverLegacy(0, 100)
 		}
-		h.Show(b.Destination)
-		b.ID("m", 9)
+		h.Publish(b.Destination)
+		b.SetTopicID("m", 9)
 		return b
 	}
 	for _, native := range []bool{false, true} {

@@ -128,7 +128,7 @@ func (x *fakeExchange) SendFrame(key, version int16, bufs [][]byte, cb func([]by
 		if f, ok := req.(*kmsg.FetchRequest); ok && f.MaxWaitMillis > 0 && !x.b.ready(f) {
 			x.b.pass(time.Duration(f.MaxWaitMillis) * time.Millisecond)
 		}
-		body := x.b.Broker.Answer(req).AppendTo(nil)
+		body := x.b.Broker.Respond(req).AppendTo(nil)
 		if x.bodies == nil {
 			x.bodies = map[*byte]bool{}
 		}
@@ -151,8 +151,8 @@ func (x *fakeExchange) Release(body []byte) {
 
 // ready says whether a broker would answer a Fetch at once.
 func (b *bench) ready(q *kmsg.FetchRequest) bool {
-	asked := b.Broker.Asked
-	defer func(f func()) { b.Broker.Asked, b.Broker.OnFetch = asked, f }(b.Broker.OnFetch)
+	asked := b.Broker.Requests
+	defer func(f func()) { b.Broker.Requests, b.Broker.OnFetch = asked, f }(b.Broker.OnFetch)
 	b.Broker.OnFetch = nil
 	for _, t := range b.Broker.Fetch(q).(*kmsg.FetchResponse).Topics {
 		for _, p := range t.Partitions {

@@ -16,7 +16,7 @@ import (
 
 // readBatches takes a partition's answer apart; every batch must be as on the
 // source: right CRC, no stamp.
-func readBatches(t require.TestingT, records []byte) (out []proxytest.LiveRecord, next int64) {
+func readBatches(t require.TestingT, records []byte) (out []proxytest.VisibleRecord, next int64) {
 	next = -1
 	for len(records) > 0 {
 		b, rest, err := protocol.NextBatch(records)
@@ -33,7 +33,7 @@ func readBatches(t require.TestingT, records []byte) (out []proxytest.LiveRecord
 			continue
 		}
 		require.NoError(t, protocol.Records(b, func(r protocol.RecordView) bool {
-			out = append(out, proxytest.LiveRecord{
+			out = append(out, proxytest.VisibleRecord{
 				V:     b.BaseOffset() + int64(r.OffsetDelta),
 				Epoch: b.PartitionLeaderEpoch(),
 				Time:  b.Timestamp(r),
@@ -85,29 +85,29 @@ func drawStep(t *rapid.T, h *proxytest.History) {
 		}
 		h.AppendHoles(rapid.Int64Range(0, 3).Draw(t, "hole"), last, deltas...)
 	case 5, 6:
-		h.Foreign(rapid.IntRange(1, 6).Draw(t, "n"))
+		h.WriteDirectly(rapid.IntRange(1, 6).Draw(t, "n"))
 	case 7:
 		if h.Gen() > 1 {
-			h.Late(rapid.Int16Range(1, h.Gen()-1).Draw(t, "gen"), rapid.IntRange(1, 4).Draw(t, "n"))
+			h.LandDelayed(rapid.Int16Range(1, h.Gen()-1).Draw(t, "gen"), rapid.IntRange(1, 4).Draw(t, "n"))
 		}
-		if len(h.Old) > 0 {
-			h.Again(rapid.IntRange(0, len(h.Old)-1).Draw(t, "again"))
+		if len(h.Sent) > 0 {
+			h.LandDuplicate(rapid.IntRange(0, len(h.Sent)-1).Draw(t, "again"))
 		}
 	case 8:
 		h.TakeOver()
 	case 9:
 		h.Elect()
 	case 10:
-		h.Src += rapid.Int32Range(1, 2).Draw(t, "epochs")
-		h.Cut(rapid.SampledFrom(h.Bases()).Draw(t, "cut"))
+		h.SourceEpoch += rapid.Int32Range(1, 2).Draw(t, "epochs")
+		h.Truncate(rapid.SampledFrom(h.TruncationPoints()).Draw(t, "cut"))
 	case 11:
-		h.Src++
+		h.SourceEpoch++
 	case 12:
 		h.Lose(rapid.IntRange(1, 5).Draw(t, "lost"))
 	case 13:
-		stop := h.StopBare
+		stop := h.FailOver
 		if rapid.IntRange(0, 2).Draw(t, "release") == 2 {
-			stop = h.Stop
+			stop = h.FailOverLegacy
 		}
 		stop(rapid.Int64Range(0, 2).Draw(t, "tail"), rapid.Int32Range(1, 1000).Draw(t, "bump"))
 	}
@@ -121,17 +121,17 @@ func TestFetchShowsExactlyTheLiveRecords(t *testing.T) {
 		b := newBenchOn(t, rt)
 		h := drawHistory(rt, b.Broker.Part("m", 0))
 		if rapid.Bool().Draw(rt, "retention") && len(h.Part.Batches) > 0 {
-			h.Retain(h.Part.Batches[rapid.IntRange(0, len(h.Part.Batches)-1).Draw(rt, "from")].BaseOffset())
+			h.DeleteBelow(h.Part.Batches[rapid.IntRange(0, len(h.Part.Batches)-1).Draw(rt, "from")].BaseOffset())
 		} else if !h.Native && rapid.Bool().Draw(rt, "gap") {
-			h.Gap()
+			h.LandAfterGap()
 		}
 		lp := b.Mirror("m", 0, h.Log)
-		id := b.ID("m", 1)
+		id := b.SetTopicID("m", 1)
 		knows := rapid.IntRange(0, 2).Draw(rt, "knows")
 		if h.Native {
 			knows = min(knows, 1)
 		}
-		if len(h.Live) == 0 && h.Part.Start > 0 {
+		if len(h.Visible) == 0 && h.Part.Start > 0 {
 			knows = max(knows, 1) // only a checkpoint keeps the end of an emptied log
 		}
 		switch knows {
@@ -167,10 +167,10 @@ func readAll(t *rapid.T, b *bench, h *proxytest.History, id [16]byte, at int64, 
 // readSome is readAll for at most so many answers; it returns where it stands.
 func readSome(t *rapid.T, b *bench, h *proxytest.History, id [16]byte, at int64, rnd *rand.Rand, answers int) int64 {
 	rc := rnd.IntN(3) == 0
-	var want, got []proxytest.LiveRecord
-	for _, r := range h.Live {
-		if r.V >= at && (!rc || !r.Gone) {
-			r.P, r.Gone = 0, false
+	var want, got []proxytest.VisibleRecord
+	for _, r := range h.Visible {
+		if r.V >= at && (!rc || !r.Aborted) {
+			r.P, r.Aborted = 0, false
 			want = append(want, r)
 		}
 	}
@@ -230,8 +230,8 @@ func readSome(t *rapid.T, b *bench, h *proxytest.History, id [16]byte, at int64,
 	}
 	if idle < 2 {
 		require.LessOrEqual(t, len(got), len(want))
-		want = append([]proxytest.LiveRecord{}, want...)
-		require.Equal(t, want[:len(got)], append([]proxytest.LiveRecord{}, got...), "from %d", at)
+		want = append([]proxytest.VisibleRecord{}, want...)
+		require.Equal(t, want[:len(got)], append([]proxytest.VisibleRecord{}, got...), "from %d", at)
 		return pos
 	}
 	require.Equal(t, want, got, "from %d", at)

@@ -47,10 +47,10 @@ func TestM3LargeDeadZone(t *testing.T) {
 	for pos < 5 {
 		rounds++
 		require.Less(t, rounds, 12)
-		b.Broker.Asked = nil
+		b.Broker.Requests = nil
 		p := only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, pos, 1<<20)))
 		require.Zero(t, p.ErrorCode)
-		require.Less(t, len(b.Broker.Asked), 40, "what one request reads is bounded")
+		require.Less(t, len(b.Broker.Requests), 40, "what one request reads is bounded")
 		if _, next := readBatches(t, p.RecordBatches); next >= 0 {
 			pos = next
 		}
@@ -68,13 +68,13 @@ func TestLookUpsAreShort(t *testing.T) {
 	for i := range 5000 {
 		h.Append(1+rnd.IntN(5), int64(rnd.IntN(3)))
 		if i%50 == 17 {
-			h.Foreign(1 + rnd.IntN(20))
+			h.WriteDirectly(1 + rnd.IntN(20))
 		}
 	}
 	b.Mirror("m", 0, h.Log)
 	most, total := 0, 0
 	for range 200 {
-		r := h.Live[rnd.IntN(len(h.Live))]
+		r := h.Visible[rnd.IntN(len(h.Visible))]
 		b.st = &ConnState{}
 		b.Broker.Reads = 0
 		recs, _ := readBatches(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, r.V, 100))).RecordBatches)
@@ -99,7 +99,7 @@ func TestLookUpsAreShort(t *testing.T) {
 			require.LessOrEqual(t, b.Broker.Reads, 2)
 		}
 	}
-	for _, q := range b.Broker.Asked {
+	for _, q := range b.Broker.Requests {
 		if q, ok := q.(*kmsg.FetchRequest); ok {
 			require.LessOrEqual(t, q.MaxBytes, int32(8<<20))
 		}

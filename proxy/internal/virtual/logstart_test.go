@@ -16,11 +16,11 @@ import (
 // DeleteRecords in a hole of any size moves the start to exactly that offset, so a group that stands there goes on.
 func TestDeleteRecordsInAHole(t *testing.T) {
 	b, h := stoppedBench(t)
-	h.StartAgain(12)
+	h.FailBack(12)
 	h.Append(2, 1000) // v1012..1013
-	h.Stop(0, 1)
+	h.FailOverLegacy(0, 1)
 	h.Write(2, -1, false)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	startsAt := func(v int64) {
 		t.Helper()
 		require.Equal(t, v, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
@@ -51,7 +51,7 @@ func TestDeleteRecordsInAHole(t *testing.T) {
 // The start that the records give may lie above a group, which would be reset.
 func TestUnreadableTrimShowsNoStart(t *testing.T) {
 	b, h := stoppedBench(t)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	b.View.Notes = append(b.View.Notes, &ledger.Note{Subject: trimnote.Subject.Name(), ID: "m/0", Value: []byte(`{"later":1}`)})
 	require.EqualValues(t, retryLater, offsetsOf(b, 7, protocol.TimestampEarliest).ErrorCode)
 	read := only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, 0, 1<<20)))

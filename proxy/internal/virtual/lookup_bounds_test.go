@@ -27,7 +27,7 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 	for p := range int32(partitions) {
 		h := proxytest.NewHistory(t, b.Broker.Part("m", p))
 		h.Append(int(p)+1, 0)
-		h.Foreign(3)
+		h.WriteDirectly(3)
 		addEpochPartition(epochs, "m", kmsg.OffsetForLeaderEpochRequestTopicPartition{
 			Partition:          p,
 			CurrentLeaderEpoch: -1,
@@ -35,7 +35,7 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 		})
 		offsets.Topics[0].Partitions = append(offsets.Topics[0].Partitions,
 			kmsg.ListOffsetsRequestTopicPartition{Partition: p, CurrentLeaderEpoch: -1, Timestamp: protocol.TimestampLatest - int64(p%2)})
-		h.Stop(0, 100)
+		h.FailOverLegacy(0, 100)
 		h.Write(2, -1, false)
 		b.Mirror("m", p, h.Log)
 		if p == unsound {
@@ -56,18 +56,18 @@ func TestManyPartitionsCostFewRoundTrips(t *testing.T) {
 	for _, a := range respond[*kmsg.OffsetForLeaderEpochResponse](b, epochs).Topics[0].Partitions {
 		check(a.Partition, a.ErrorCode, int64(a.Partition)+1, a.EndOffset)
 	}
-	require.Len(t, b.Broker.Asked, 4)
+	require.Len(t, b.Broker.Requests, 4)
 	for _, a := range respond[*kmsg.ListOffsetsResponse](b, offsets).Topics[0].Partitions {
 		check(a.Partition, a.ErrorCode, [2]int64{int64(a.Partition) + 3, 0}[a.Partition%2], a.Offset)
 	}
-	require.Len(t, b.Broker.Asked, 4+2)
+	require.Len(t, b.Broker.Requests, 4+2)
 	got := b.fetch(fetch).Topics[0].Partitions
 	require.Len(t, got, partitions-1)
 	for _, a := range got {
 		_, next := readBatches(t, a.RecordBatches)
 		check(a.Partition, a.ErrorCode, int64(a.Partition)+3, next)
 	}
-	require.Len(t, b.Broker.Asked, 4+2+3)
+	require.Len(t, b.Broker.Requests, 4+2+3)
 }
 
 func TestASurveyOutlastsOnlyAStopAtItsEnd(t *testing.T) {
@@ -79,7 +79,7 @@ func TestASurveyOutlastsOnlyAStopAtItsEnd(t *testing.T) {
 		if appended > 0 {
 			h.Append(appended, 0)
 		}
-		h.StopBare(0, 0)
+		h.FailOver(0, 0)
 		r.dropStaleBounds(b.Mirror("m", 0, h.Log))
 		require.Equal(t, appended == 0, r.bounded)
 	}

@@ -96,11 +96,11 @@ func TestManyLookupsAtADistantBroker(t *testing.T) {
 			for p := range int32(1000) {
 				h := proxytest.NewHistory(t, b.Broker.Part("m", p))
 				h.Append(2, 0)
-				h.Src = 5
+				h.SourceEpoch = 5
 				h.Append(3, 0)
 				state := epoch.StateMirroring
 				if c.stopped {
-					h.Stop(0, 100)
+					h.FailOverLegacy(0, 100)
 					state = epoch.StateStopped
 				}
 				b.Mirror("m", p, h.Log).Record.State = state

@@ -21,14 +21,14 @@ import (
 type follower struct {
 	b       *bench
 	t       *rapid.T
-	has     []proxytest.LiveRecord
+	has     []proxytest.VisibleRecord
 	pos     int64
 	current int32
 	last    int32
 	session int32
 	epoch   int32
 	// inHole has the records that were lost where the log got a hole. See told.
-	inHole map[proxytest.LiveRecord]bool
+	inHole map[proxytest.VisibleRecord]bool
 
 	// old: Fetch below v12. The position is validated by OffsetForLeaderEpoch
 	// whenever the leader epoch in metadata rises.
@@ -49,7 +49,7 @@ func (c *follower) refresh(h *proxytest.History) {
 func (c *follower) truncate(e int32, end int64) {
 	require.LessOrEqual(c.t, e, c.last)
 	c.pos, c.last = min(c.pos, end), e
-	c.has = slices.DeleteFunc(c.has, func(r proxytest.LiveRecord) bool { return r.V >= c.pos })
+	c.has = slices.DeleteFunc(c.has, func(r proxytest.VisibleRecord) bool { return r.V >= c.pos })
 }
 
 // validated asks where the epoch of the last record ends.
@@ -72,7 +72,7 @@ func (c *follower) validated(h *proxytest.History) {
 
 // step fetches once. branches are the sets of live records that the ledger has,
 // or had since the view last read it.
-func (c *follower) step(h *proxytest.History, branches [][]proxytest.LiveRecord, maxBytes int32) {
+func (c *follower) step(h *proxytest.History, branches [][]proxytest.VisibleRecord, maxBytes int32) {
 	if c.validate {
 		c.validated(h)
 		return
@@ -111,7 +111,7 @@ func (c *follower) step(h *proxytest.History, branches [][]proxytest.LiveRecord,
 		return
 	}
 	recs, next := readBatches(c.t, a.RecordBatches)
-	var got []proxytest.LiveRecord
+	var got []proxytest.VisibleRecord
 	for _, r := range recs {
 		if r.V >= c.pos {
 			got = append(got, r)
@@ -145,9 +145,9 @@ func (c *follower) step(h *proxytest.History, branches [][]proxytest.LiveRecord,
 // log has a hole now: as with Kafka itself, who has no epochs of its own for all
 // that it read is sent to the hole's end, or told nothing. Such a record stays exempt if
 // the chain forgets the hole's epoch, as a follower's does that copies the log again.
-func (c *follower) told(h *proxytest.History) (out []proxytest.LiveRecord) {
-	live, chain := map[int64]bool{}, h.Joined()
-	for _, r := range h.Live {
+func (c *follower) told(h *proxytest.History) (out []proxytest.VisibleRecord) {
+	live, chain := map[int64]bool{}, h.JoinedEpochs()
+	for _, r := range h.Visible {
 		live[r.V] = true
 	}
 	for _, r := range c.has {
@@ -161,7 +161,7 @@ func (c *follower) told(h *proxytest.History) (out []proxytest.LiveRecord) {
 	return out
 }
 
-func sameRecord(a, b proxytest.LiveRecord) bool {
+func sameRecord(a, b proxytest.VisibleRecord) bool {
 	return a.V == b.V && a.Epoch == b.Epoch && a.Time == b.Time && a.Value == b.Value
 }
 
@@ -174,17 +174,17 @@ func TestReadersOfAMovingLog(t *testing.T) {
 		b := newBenchOn(t, rt)
 		h := proxytest.NewHistory(rt, b.Broker.Part("m", 0))
 		shown := int64(0)
-		publish := func() [][]proxytest.LiveRecord {
+		publish := func() [][]proxytest.VisibleRecord {
 			lp := b.Mirror("m", 0, h.Log)
 			lp.Checkpoint = h.Checkpoint()
 			if !h.Native {
 				lp.Checkpoint.EndShown = max(h.VEnd, shown)
 				shown = max(shown, h.VEnd)
 			}
-			return [][]proxytest.LiveRecord{slices.Clone(h.Live)}
+			return [][]proxytest.VisibleRecord{slices.Clone(h.Visible)}
 		}
 		branches := publish()
-		c := &follower{b: b, t: rt, last: -1, inHole: map[proxytest.LiveRecord]bool{}, old: rapid.Bool().Draw(rt, "old")}
+		c := &follower{b: b, t: rt, last: -1, inHole: map[proxytest.VisibleRecord]bool{}, old: rapid.Bool().Draw(rt, "old")}
 		c.refresh(h)
 		steps := rapid.IntRange(1, 60).Draw(rt, "steps")
 		for range steps {
@@ -200,9 +200,9 @@ func TestReadersOfAMovingLog(t *testing.T) {
 			}
 			switch rapid.IntRange(0, 14).Draw(rt, "op") {
 			case 14:
-				stop := h.StopBare
+				stop := h.FailOver
 				if rapid.IntRange(0, 2).Draw(rt, "release") == 2 {
-					stop = h.Stop
+					stop = h.FailOverLegacy
 				}
 				stop(rapid.Int64Range(0, 2).Draw(rt, "tail"), rapid.Int32Range(1, 50).Draw(rt, "bump"))
 				shown = h.VEnd
@@ -211,16 +211,16 @@ func TestReadersOfAMovingLog(t *testing.T) {
 				h.Time++
 				h.Append(rapid.IntRange(1, 3).Draw(rt, "n"), rapid.SampledFrom([]int64{0, 0, 1, 300}).Draw(rt, "hole"))
 			case 3:
-				h.Foreign(rapid.IntRange(1, 4).Draw(rt, "n"))
+				h.WriteDirectly(rapid.IntRange(1, 4).Draw(rt, "n"))
 			case 4:
-				h.Src++
+				h.SourceEpoch++
 			case 5:
 				h.TakeOver()
 			case 6:
 				h.Elect()
 			case 7:
-				h.Src++
-				h.Cut(rapid.SampledFrom(h.Bases()).Draw(rt, "cut"))
+				h.SourceEpoch++
+				h.Truncate(rapid.SampledFrom(h.TruncationPoints()).Draw(rt, "cut"))
 				shown = h.VEnd
 				// The new branch begins with a record at the cut, of the new epoch.
 				h.Append(1, 0)
@@ -231,14 +231,14 @@ func TestReadersOfAMovingLog(t *testing.T) {
 					// (A view that lags takes it for live. It is what the source
 					// has, too, and this model's owner would mirror something else.)
 					branches = publish()
-					h.Late(rapid.Int16Range(1, h.Gen()-1).Draw(rt, "gen"), 2)
+					h.LandDelayed(rapid.Int16Range(1, h.Gen()-1).Draw(rt, "gen"), 2)
 				}
 			case 10:
 				branches = publish()
 			default:
 				c.step(h, branches, rapid.Int32Range(1, 400).Draw(rt, "max"))
 			}
-			branches = append(branches, slices.Clone(h.Live))
+			branches = append(branches, slices.Clone(h.Visible))
 		}
 		if h.Lost {
 			h.Repair()
@@ -246,19 +246,19 @@ func TestReadersOfAMovingLog(t *testing.T) {
 		branches = publish()
 		c.refresh(h)
 		for i := range 3*len(h.Part.Batches) + 30 {
-			if c.pos == h.End() && len(c.told(h)) == len(h.Live) && i > 3 {
+			if c.pos == h.End() && len(c.told(h)) == len(h.Visible) && i > 3 {
 				break
 			}
 			c.step(h, branches, 200)
 		}
-		require.Equal(rt, fmt.Sprint(records(h.Live)), fmt.Sprint(records(c.told(h))))
+		require.Equal(rt, fmt.Sprint(records(h.Visible)), fmt.Sprint(records(c.told(h))))
 	})
 }
 
 // records leaves out where records lie.
-func records(l []proxytest.LiveRecord) (out []proxytest.LiveRecord) {
+func records(l []proxytest.VisibleRecord) (out []proxytest.VisibleRecord) {
 	for _, r := range l {
-		out = append(out, proxytest.LiveRecord{V: r.V, Epoch: r.Epoch, Time: r.Time, Value: r.Value})
+		out = append(out, proxytest.VisibleRecord{V: r.V, Epoch: r.Epoch, Time: r.Time, Value: r.Value})
 	}
 	return out
 }
@@ -280,19 +280,19 @@ func drawMoving(t *rapid.T, h *proxytest.History) (read bool) {
 	case op == 2:
 		h.Transact(rapid.Bool().Draw(t, "abort"), 2, 1)
 	case op == 3:
-		h.Part.Lead(h.Part.Epoch + 1)
+		h.Part.SetLeaderEpoch(h.Part.Epoch + 1)
 	case op == 4:
 		h.LoseOnly(rapid.IntRange(1, 5).Draw(t, "lost"))
 	case op == 5:
-		h.StartAgain(rapid.SampledFrom(h.Bases()).Draw(t, "cut"))
+		h.FailBack(rapid.SampledFrom(h.TruncationPoints()).Draw(t, "cut"))
 		h.Append(1, 0)
 	case op == 6: // a write of an old owner lands
 		h.Part.Put(proxytest.Stamp(t, proxytest.Dense(t, 0, 2, h.Time), protocol.Stamp{
 			V:     h.Log.Spans[0].VStart,
 			Gen:   0,
-			Epoch: max(h.Src, 0),
+			Epoch: max(h.SourceEpoch, 0),
 		}))
-		h.Sync()
+		h.UpdateEnd()
 	default:
 		return true
 	}

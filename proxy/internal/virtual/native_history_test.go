@@ -23,25 +23,25 @@ func drawNative(t *rapid.T, h *proxytest.History) {
 	case 3, 4:
 		h.Transact(rapid.Bool().Draw(t, "abort"), rapid.SliceOfN(rapid.IntRange(1, 3), 1, 3).Draw(t, "sizes")...)
 	case 5:
-		if len(h.Next) > 0 {
+		if len(h.InFlight) > 0 {
 			gens := slices.Sorted(func(yield func(int16) bool) {
-				for g := range h.Next {
+				for g := range h.InFlight {
 					if !yield(g) {
 						return
 					}
 				}
 			})
-			h.Late(rapid.SampledFrom(gens).Draw(t, "gen"), rapid.IntRange(1, 3).Draw(t, "n"))
-			h.Sync()
+			h.LandDelayed(rapid.SampledFrom(gens).Draw(t, "gen"), rapid.IntRange(1, 3).Draw(t, "n"))
+			h.UpdateEnd()
 		}
 	case 6:
-		h.Part.Lead(h.Part.Epoch + 1)
+		h.Part.SetLeaderEpoch(h.Part.Epoch + 1)
 	case 7:
 		h.LoseNative(rapid.IntRange(1, 5).Draw(t, "lost"))
 	case 8:
-		h.StartAgain(rapid.SampledFrom(h.Bases()).Draw(t, "cut"))
+		h.FailBack(rapid.SampledFrom(h.TruncationPoints()).Draw(t, "cut"))
 	case 9:
-		h.StartAgain(h.VEnd)
+		h.FailBack(h.VEnd)
 	}
 }
 
@@ -54,7 +54,7 @@ func drawLater(t *rapid.T, h *proxytest.History) {
 		case 0, 1:
 			h.Write(rapid.IntRange(1, 4).Draw(t, "n"), -1, false)
 		case 2:
-			h.Part.Lead(h.Part.Epoch + 1)
+			h.Part.SetLeaderEpoch(h.Part.Epoch + 1)
 		case 3:
 			if n := h.Losable(); n > 0 {
 				h.LoseOnly(rapid.IntRange(1, n).Draw(t, "lost"))
@@ -65,7 +65,7 @@ func drawLater(t *rapid.T, h *proxytest.History) {
 }
 
 // committed is what a read_committed consumer, as Java's, keeps of an answer.
-func committed(t require.TestingT, recs []proxytest.LiveRecord, p kmsg.FetchResponseTopicPartition) (out []proxytest.LiveRecord) {
+func committed(t require.TestingT, recs []proxytest.VisibleRecord, p kmsg.FetchResponseTopicPartition) (out []proxytest.VisibleRecord) {
 	aborted := slices.Clone(p.AbortedTransactions)
 	slices.SortFunc(aborted, func(a, b kmsg.FetchResponseTopicPartitionAbortedTransaction) int {
 		return int(a.FirstOffset - b.FirstOffset)

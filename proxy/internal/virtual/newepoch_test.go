@@ -50,7 +50,7 @@ func TestEpochThatComesWhileOneIsAskedFor(t *testing.T) {
 							EverShown: h.VEnd,
 							Sure:      true,
 							Gen:       h.Gen(),
-							Newest:    h.Src,
+							Newest:    h.SourceEpoch,
 						})
 					} else if lp.Checkpoint == nil {
 						lp.Checkpoint = h.Checkpoint()
@@ -60,7 +60,7 @@ func TestEpochThatComesWhileOneIsAskedFor(t *testing.T) {
 				view.left = k
 				view.on = func() {
 					moved++
-					h.Src = 7
+					h.SourceEpoch = 7
 					h.Append(3, 0)
 					publish()
 				}

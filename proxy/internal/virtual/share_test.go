@@ -39,7 +39,7 @@ func newSharer(t require.TestingT, b *bench, broker *proxytest.ShareBroker, name
 
 func shareBench(t *testing.T) (*bench, *proxytest.History, *sharer) {
 	b, h := chainBench(t)
-	return b, h, newSharer(t, b, proxytest.NewShareBroker(b.Broker), "a", b.ID("m", 1))
+	return b, h, newSharer(t, b, proxytest.NewShareBroker(b.Broker), "a", b.SetTopicID("m", 1))
 }
 
 func (m *sharer) fetchRequest(most int32, acks ...acknowledgement) *kmsg.ShareFetchRequest {
@@ -73,7 +73,7 @@ func (m *sharer) went(code int16) bool {
 }
 
 // fetch returns the records that a client would hand to its application, and the partition's answer.
-func (m *sharer) fetch(most int32, acks ...acknowledgement) (got []proxytest.LiveRecord, a kmsg.ShareFetchResponseTopicPartition) {
+func (m *sharer) fetch(most int32, acks ...acknowledgement) (got []proxytest.VisibleRecord, a kmsg.ShareFetchResponseTopicPartition) {
 	r := respond[*kmsg.ShareFetchResponse](m.b, m.fetchRequest(most, acks...))
 	if !m.went(r.ErrorCode) || len(r.Topics) == 0 {
 		return nil, a
@@ -87,7 +87,7 @@ func (m *sharer) fetch(most int32, acks ...acknowledgement) (got []proxytest.Liv
 		require.Greater(m.t, span.FirstOffset, last)
 		for last = span.FirstOffset - 1; last < span.LastOffset; {
 			last++
-			i := slices.IndexFunc(records, func(r proxytest.LiveRecord) bool { return r.V == last })
+			i := slices.IndexFunc(records, func(r proxytest.VisibleRecord) bool { return r.V == last })
 			m.has[last], m.counts[last] = i >= 0, span.DeliveryCount
 			if i >= 0 {
 				got = append(got, records[i])
@@ -149,7 +149,7 @@ func ack(first, last int64, types ...int8) acknowledgement {
 	return acknowledgement{FirstOffset: first, LastOffset: last, AcknowledgeTypes: types}
 }
 
-func delivered(records []proxytest.LiveRecord) (out []int64) {
+func delivered(records []proxytest.VisibleRecord) (out []int64) {
 	for _, r := range records {
 		out = append(out, r.V)
 	}
@@ -161,22 +161,22 @@ func drawShareStep(t *rapid.T, h *proxytest.History) {
 	h.Time++ // so that a record's time names its batch
 	switch op := rapid.IntRange(0, 10).Draw(t, "op"); {
 	case op == 0 && h.Native:
-		h.StartAgain(rapid.SampledFrom(h.Bases()).Draw(t, "cut"))
+		h.FailBack(rapid.SampledFrom(h.TruncationPoints()).Draw(t, "cut"))
 	case op == 1 && h.Native:
 		h.Transact(false, 2, 1)
 	case op == 2 && h.Native:
-		h.Part.Lead(h.Part.Epoch + 1)
+		h.Part.SetLeaderEpoch(h.Part.Epoch + 1)
 	case h.Native:
 		h.Write(rapid.IntRange(1, 4).Draw(t, "n"), -1, false)
 	case op == 0:
-		h.Src++
-		h.Cut(rapid.SampledFrom(h.Bases()).Draw(t, "cut"))
+		h.SourceEpoch++
+		h.Truncate(rapid.SampledFrom(h.TruncationPoints()).Draw(t, "cut"))
 	case op == 1:
-		h.StopBare(rapid.Int64Range(0, 2).Draw(t, "tail"), 100)
+		h.FailOver(rapid.Int64Range(0, 2).Draw(t, "tail"), 100)
 	case op == 2:
-		h.Foreign(rapid.IntRange(1, 6).Draw(t, "n"))
+		h.WriteDirectly(rapid.IntRange(1, 6).Draw(t, "n"))
 	case op == 3 && h.Gen() > 1:
-		h.Late(rapid.Int16Range(1, h.Gen()-1).Draw(t, "gen"), 2)
+		h.LandDelayed(rapid.Int16Range(1, h.Gen()-1).Draw(t, "gen"), 2)
 	case op == 4:
 		h.Elect()
 	case op == 5:
@@ -193,11 +193,11 @@ func TestM12ShareGroups(t *testing.T) {
 		b := newBenchOn(t, rt)
 		h := proxytest.NewHistory(rt, b.Broker.Part("m", 0))
 		broker := proxytest.NewShareBroker(b.Broker)
-		h.Show(b.Destination)
-		id := b.ID("m", 1)
-		b.onWait = func() { h.Show(b.Destination) }
+		h.Publish(b.Destination)
+		id := b.SetTopicID("m", 1)
+		b.onWait = func() { h.Publish(b.Destination) }
 		members := []*sharer{newSharer(rt, b, broker, "a", id), newSharer(rt, b, broker, "b", id)}
-		name := func(r proxytest.LiveRecord) string { return fmt.Sprint(r.V, r.Epoch, r.Time, r.Value) }
+		name := func(r proxytest.VisibleRecord) string { return fmt.Sprint(r.V, r.Epoch, r.Time, r.Value) }
 		wasLive, got := map[string]bool{}, map[string]bool{}
 		verdict := func(v int64) int8 { return []int8{proxytest.Accept, proxytest.Accept, proxytest.Reject}[v%3] }
 		turn := func(m *sharer, most int32, riding bool, choose func(int64) int8) {
@@ -220,9 +220,9 @@ func TestM12ShareGroups(t *testing.T) {
 				native := h.Native
 				drawShareStep(rt, h)
 				if native && !h.Native {
-					h.Show(b.Destination) // a failback waits for every instance (H10)
+					h.Publish(b.Destination) // a failback waits for every instance (H10)
 				}
-				for _, r := range h.Live {
+				for _, r := range h.Visible {
 					wasLive[name(r)] = true
 				}
 			case op < 9:
@@ -238,9 +238,9 @@ func TestM12ShareGroups(t *testing.T) {
 			require.Less(rt, n, 100, "the start stays at %d", broker.Start(id))
 			turn(members[n%2], 20, true, verdict)
 		}
-		var before proxytest.LiveRecord
+		var before proxytest.VisibleRecord
 		var p int64
-		for i, r := range h.Live {
+		for i, r := range h.Visible {
 			p++
 			if i == 0 || r.P != before.P {
 				p = r.P
@@ -256,11 +256,11 @@ func TestM12ShareGroups(t *testing.T) {
 // record that comes again has the broker's count.
 func TestShareFetchPassesOverHiddenRecords(t *testing.T) {
 	b, h, m := shareBench(t)
-	h.Foreign(3)
+	h.WriteDirectly(3)
 	h.Append(2, 5)
 	h.Part.Batches = slices.Delete(h.Part.Batches, 1, 2) // offsets 4 to 8
 	h.Log = h.Log.AdvanceStart(2)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	got, _ := m.fetch(100)
 	require.Equal(t, []int64{2, 3, 9, 10, 11, 17, 18}, delivered(got))
 	require.Len(t, m.has, 7, "the member need not acknowledge gaps")
@@ -299,17 +299,17 @@ func TestShareAcknowledgeRefusesWhatTheMemberLacks(t *testing.T) {
 func TestShareAcknowledgementsDoNotCrossACut(t *testing.T) {
 	b, h, m := shareBench(t)
 	m.fetch(100)
-	h.Src++
-	h.Cut(9)
+	h.SourceEpoch++
+	h.Truncate(9)
 	h.Append(3, 0)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	require.Zero(t, m.acknowledge(ack(9, 9, proxytest.Accept)))
 	got, _ := m.fetch(100)
 	require.Empty(t, got, "the member still has other records at 10 and 11")
 	require.Zero(t, m.epoch, "so its session ends")
 	got, _ = m.fetch(100)
 	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11}, delivered(got))
-	require.Equal(t, h.Src, got[9].Epoch)
+	require.Equal(t, h.SourceEpoch, got[9].Epoch)
 }
 
 // The batches of a shadow are dead until it replaces the log shown. None may be acknowledged, and none may use up its
@@ -325,7 +325,7 @@ func TestShareFetchWaitsForAShadow(t *testing.T) {
 		var err error
 		h.Log, err = h.Log.Restart(0, h.Part.End(), h.Part.Epoch, h.Gen()+1)
 		require.NoError(t, err)
-		h.VEnd, h.Chain = 0, 0
+		h.VEnd, h.HoleStart = 0, 0
 		h.Append(3, 0)
 		b.Mirror("m", 0, frozen).Record.Shadow = &epoch.Shadow{Log: *h.Log}
 	}
@@ -338,7 +338,7 @@ func TestShareFetchWaitsForAShadow(t *testing.T) {
 	require.EqualValues(t, 12, m.broker.Start(m.id))
 	require.Positive(t, b.run(m.fetchRequest(2)).took, "a client must not spin")
 	m.epoch++
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	m.fetch(100)
 	got, _ := m.fetch(100)
 	require.Equal(t, []int64{0, 1, 2}, delivered(got))
@@ -359,7 +359,7 @@ func TestShareFetchWaitsForAReservedGeneration(t *testing.T) {
 		got, _ := m.fetch(100)
 		require.Empty(t, got)
 	}
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	m.fetch(100)
 	got, _ := m.fetch(100)
 	require.Equal(t, []int64{12, 13, 14}, delivered(got))
@@ -381,7 +381,7 @@ func TestShareFetchOfAStaleView(t *testing.T) {
 // bring its physical records for ever.
 func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 	b, _, m := shareBench(t)
-	m.id, m.epoch = b.ID("x", 2), 3
+	m.id, m.epoch = b.SetTopicID("x", 2), 3
 	m.fetch(1)
 	require.Zero(t, m.epoch, "begun before there was a mirror topic, or elsewhere")
 	passes := func() bool {
@@ -392,7 +392,7 @@ func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 	b.Mirror("y", 0, proxytest.LogOf(t))
 	require.True(t, passes(), "another topic doesn't disturb it")
 	b.Mirror("x", 0, proxytest.LogOf(t))
-	b.ID("x", 2)
+	b.SetTopicID("x", 2)
 	m.fetch(1)
 	require.Zero(t, m.epoch)
 	require.False(t, passes())
@@ -401,7 +401,7 @@ func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 	_, err := b.h.RewriteResponse(protocol.KeyShareFetch, 2, r.AppendTo(nil))
 	require.ErrorIs(t, err, ErrTopicsMoved, "the answer to a request that has passed before")
 
-	m.id = b.ID("z", 3)
+	m.id = b.SetTopicID("z", 3)
 	for i := range 100 {
 		m.name, m.epoch = fmt.Sprint(i), 0
 		require.True(t, passes())
@@ -508,7 +508,7 @@ func TestShareGroupOffsets(t *testing.T) {
 	require.Equal(t, 1, log.looks, "a start in a closed span is looked up once")
 
 	alter := func(start int64) (sent []int64, r *kmsg.AlterShareGroupOffsetsResponse) {
-		b.Broker.Asked = nil
+		b.Broker.Requests = nil
 		q := &kmsg.AlterShareGroupOffsetsRequest{GroupID: "g"}
 		for _, topic := range []string{"m", "x"} {
 			q.Topics = append(q.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{
@@ -517,7 +517,7 @@ func TestShareGroupOffsets(t *testing.T) {
 			})
 		}
 		r = respond[*kmsg.AlterShareGroupOffsetsResponse](b, q)
-		if q, ok := b.Broker.Asked[len(b.Broker.Asked)-1].(*kmsg.AlterShareGroupOffsetsRequest); ok {
+		if q, ok := b.Broker.Requests[len(b.Broker.Requests)-1].(*kmsg.AlterShareGroupOffsetsRequest); ok {
 			for _, t := range q.Topics {
 				sent = append(sent, t.Partitions[0].StartOffset)
 			}
@@ -534,7 +534,7 @@ func TestShareGroupOffsets(t *testing.T) {
 	sent, r := alter(4)
 	require.Empty(t, sent)
 	require.Equal(t, groupRetryLater, r.ErrorCode)
-	admin.May = 0
+	admin.AuthorizedOps = 0
 	sent, r = alter(4)
 	require.Equal(t, []int64{4}, sent, "only the other topic")
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, r.Topics[0].Partitions[0].ErrorCode)

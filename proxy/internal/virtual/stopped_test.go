@@ -25,13 +25,13 @@ func TestH8DeadDuplicates(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Write(3, -1, false) // v12..14, p15..17
 	h.Write(2, -1, false) // v15..16, p18..19: will be cut
-	h.StartAgain(15)
+	h.FailBack(15)
 	h.Append(4, 0)
-	h.Stop(0, 100)
-	h.Show(b.Destination)
+	h.FailOverLegacy(0, 100)
+	h.Publish(b.Destination)
 	h.Write(1, -1, false)
 	send := func(pid, base int64) kmsg.ProduceResponseTopicPartition {
-		b.Broker.Base = func(got protocol.Batch) int64 {
+		b.Broker.DuplicateOffset = func(got protocol.Batch) int64 {
 			require.True(t, got.CheckCRC())
 			if got.ProducerID() != pid {
 				return -1 // the broker knows no batch of another id
@@ -63,21 +63,21 @@ func TestH8DeadDuplicates(t *testing.T) {
 // counts.
 func TestH10LeaseAtTheAnswer(t *testing.T) {
 	b, h := stoppedBench(t)
-	b.Broker.Base = func(protocol.Batch) int64 { b.View.IsFresh = false; return -1 }
+	b.Broker.DuplicateOffset = func(protocol.Batch) int64 { b.View.IsFresh = false; return -1 }
 	require.Equal(t, retryLater, produceOne(b, proxytest.Idempotent(proxytest.Dense(t, 0, 1, 5), 7)).ErrorCode)
-	h.Sync()
+	h.UpdateEnd()
 	b.View.IsFresh = true
 
 	// A cut while it was under way: written, acknowledged by the broker, gone.
-	b.Broker.Base = func(protocol.Batch) int64 {
-		h.StartAgain(12)
-		h.Show(b.Destination)
+	b.Broker.DuplicateOffset = func(protocol.Batch) int64 {
+		h.FailBack(12)
+		h.Publish(b.Destination)
 		return 15
 	}
 	require.Equal(t, retryLater, produceOne(b, proxytest.Idempotent(proxytest.Dense(t, 0, 1, 5), 7)).ErrorCode)
 	// And the next one is refused before it is sent.
 	end := h.Part.End()
-	b.Broker.Base = nil
+	b.Broker.DuplicateOffset = nil
 	require.Equal(t, kerr.PolicyViolation.Code, produceOne(b, proxytest.Dense(t, 0, 1, 5)).ErrorCode)
 	require.Equal(t, end, h.Part.End())
 }
@@ -85,9 +85,9 @@ func TestH10LeaseAtTheAnswer(t *testing.T) {
 // Nobody has written since the stop, and the topic is mirrored again. Its end is still the stop's, so readers must reach that.
 func TestH11HoleAfterAFailback(t *testing.T) {
 	b, h := chainBench(t)
-	h.StopBare(3, 100) // behind v12..14
-	h.StartAgain(15)
-	h.Show(b.Destination)
+	h.FailOver(3, 100) // behind v12..14
+	h.FailBack(15)
+	h.Publish(b.Destination)
 	aligned := h.Checkpoint()
 	aligned.Gen, aligned.Under, aligned.V, aligned.Position, aligned.P = h.Gen(), h.Gen(), 15, 15, h.Part.End()
 	b.View.Partition("m", 0).Checkpoint = aligned
@@ -102,7 +102,7 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 	}
 
 	h.Append(2, 0)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	_, next := readBatches(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, 15, 1000))).RecordBatches)
 	require.EqualValues(t, 17, next)
 }
@@ -113,7 +113,7 @@ func TestH11NoHoleWhereRecordsWereMirroredAgain(t *testing.T) {
 		b := newBench(t)
 		h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 		h.Append(1, 0)
-		h.Foreign(1)
+		h.WriteDirectly(1)
 		h.LoseAndMirrorAgain(1)
 		b.Mirror("m", 0, h.Log).Checkpoint = h.Checkpoint()
 		h.Append(1, 0)
@@ -132,9 +132,9 @@ func TestH11NoHoleWhereRecordsWereMirroredAgain(t *testing.T) {
 // stopped there: the end is LMO, and whoever stands before it is sent on to it by a marker.
 func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 	b, h := chainBench(t)
-	h.Foreign(2)
-	h.Stop(3, 100) // behind v12..14
-	h.Show(b.Destination)
+	h.WriteDirectly(2)
+	h.FailOverLegacy(3, 100) // behind v12..14
+	h.Publish(b.Destination)
 	at := func(offset int64) kmsg.FetchResponseTopicPartition {
 		q := proxytest.FetchOne(12, "m", [16]byte{}, offset, 1000)
 		q.MaxWaitMillis = 0
@@ -153,7 +153,7 @@ func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 	require.Len(t, recs, 3)
 
 	h.Write(2, -1, false)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	for _, offset := range []int64{12, 13, 15} {
 		p := respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, offset, 1000)).Topics[0].Partitions[0]
 		recs, _ := readBatches(t, p.RecordBatches)
@@ -168,13 +168,13 @@ func TestLateWriteAtTheEndOfANativeSpan(t *testing.T) {
 	for level := range int8(2) {
 		b, h := stoppedBench(t)
 		h.Write(2, -1, false) // v12..13
-		h.Part.Lead(6)
+		h.Part.SetLeaderEpoch(6)
 		late := func() {
 			h.Part.Put(proxytest.Stamp(t, proxytest.Dense(t, 0, 3, h.Time), protocol.Stamp{V: 12, Gen: 1, Epoch: 3}))
-			h.Show(b.Destination)
+			h.Publish(b.Destination)
 		}
 		late()
-		at := func(offset int64) ([]proxytest.LiveRecord, int64, int64, protocol.Batch) {
+		at := func(offset int64) ([]proxytest.VisibleRecord, int64, int64, protocol.Batch) {
 			q := proxytest.FetchOne(12, "m", [16]byte{}, offset, 1000)
 			q.MaxWaitMillis, q.Topics[0].Partitions[0].CurrentLeaderEpoch = 0, -1
 			q.IsolationLevel = level
@@ -200,7 +200,7 @@ func TestLateWriteAtTheEndOfANativeSpan(t *testing.T) {
 		require.EqualValues(t, 20, hw)
 		require.EqualValues(t, 20, x.NextOffset())
 		h.Write(1, -1, false)
-		h.Show(b.Destination)
+		h.Publish(b.Destination)
 		for _, offset := range []int64{14, 15, 17, 19, 20} {
 			recs, next, _, _ = at(offset)
 			require.Len(t, recs, 1)
@@ -217,8 +217,8 @@ func TestH11HoleWithoutRecordsBelow(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.TakeOver()
-	h.Stop(1, 1)
-	h.Show(b.Destination)
+	h.FailOverLegacy(1, 1)
+	h.Publish(b.Destination)
 	q := proxytest.FetchOne(12, "m", [16]byte{}, 0, 1000)
 	q.MaxWaitMillis = 0
 	x, _, err := protocol.NextBatch(respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0].RecordBatches)
@@ -235,9 +235,9 @@ func TestH4NoHoleWhereRecordsWereLost(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
-	h.Stop(0, 1)
+	h.FailOverLegacy(0, 1)
 	h.Write(1, -1, false)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	at := func(offset int64) kmsg.FetchResponseTopicPartition {
 		q := proxytest.FetchOne(11, "m", [16]byte{}, offset, 1000)
 		q.MaxWaitMillis = 0
@@ -253,7 +253,7 @@ func TestH4NoHoleWhereRecordsWereLost(t *testing.T) {
 	require.Equal(t, retryLater, a.ErrorCode)
 	require.Empty(t, a.RecordBatches)
 	h.Repair()
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	x, _, err := protocol.NextBatch(at(0).RecordBatches)
 	require.NoError(t, err)
 	require.Equal(t, []int64{0, 1}, []int64{x.BaseOffset(), x.NextOffset()})
@@ -267,13 +267,13 @@ func TestH4DeadStretchIsLookedAtAgain(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
-	h.Stop(0, 1)
+	h.FailOverLegacy(0, 1)
 	h.Write(1, -1, false) // v1
-	h.Late(h.Log.Spans[0].Gen, 2)
-	h.Sync()
+	h.LandDelayed(h.Log.Spans[0].Gen, 2)
+	h.UpdateEnd()
 	h.Write(1, -1, false) // v4
-	h.Show(b.Destination)
-	at := func(offset int64) (recs []proxytest.LiveRecord) {
+	h.Publish(b.Destination)
+	at := func(offset int64) (recs []proxytest.VisibleRecord) {
 		q := proxytest.FetchOne(11, "m", [16]byte{}, offset, 1)
 		q.MaxWaitMillis = 0
 		recs, _ = readBatches(t, respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0].RecordBatches)
@@ -293,16 +293,16 @@ func TestDeadStretchLongerThanAFetch(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
-	h.Stop(0, 1)
+	h.FailOverLegacy(0, 1)
 	h.Write(1, -1, false) // v1
 	x := proxytest.Batch(t, 0, 0, proxytest.Record{Time: 5, Value: strings.Repeat("x", maxFetchRead+1)})
 	for range 2 {
-		h.Part.Put(proxytest.Stamp(t, slices.Clone(x), h.Next[h.Log.Spans[0].Gen]))
+		h.Part.Put(proxytest.Stamp(t, slices.Clone(x), h.InFlight[h.Log.Spans[0].Gen]))
 	}
-	h.Sync()
+	h.UpdateEnd()
 	h.Write(1, -1, false) // v4
-	h.Show(b.Destination)
-	var recs []proxytest.LiveRecord
+	h.Publish(b.Destination)
+	var recs []proxytest.VisibleRecord
 	for range 4 {
 		q := proxytest.FetchOne(11, "m", [16]byte{}, 2, 1)
 		q.MaxWaitMillis = 0
@@ -327,13 +327,13 @@ func TestH4TailLostBelowNativeSpan(t *testing.T) {
 		return respond[*kmsg.FetchResponse](b, q).Topics[0].Partitions[0]
 	}
 	require.Zero(t, at(12).ErrorCode)
-	h.Part.Lead(6)
-	b.Broker.Asked = nil
+	h.Part.SetLeaderEpoch(6)
+	b.Broker.Requests = nil
 	require.Zero(t, produceOne(b, proxytest.Dense(t, 0, 1, 5)).ErrorCode)
-	h.Sync()
+	h.UpdateEnd()
 	require.Zero(t, at(15).ErrorCode)
 	require.Zero(t, at(15).ErrorCode)
-	require.LessOrEqual(t, b.Broker.AskedFor(23), 2)
+	require.LessOrEqual(t, b.Broker.CountRequests(23), 2)
 
 	unsound := 0
 	b.h.count.NativeLost = func(string, int32) { unsound++ }
@@ -364,11 +364,11 @@ func TestH4TailLostBelowNativeSpan(t *testing.T) {
 	require.Positive(t, unsound)
 
 	h.Repair()
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	a = produceOne(b, proxytest.Dense(t, 0, 1, 5))
 	require.Zero(t, a.ErrorCode)
 	require.Equal(t, h.VEnd, a.BaseOffset)
-	h.Sync()
+	h.UpdateEnd()
 	require.Equal(t, h.VEnd, offsetsOf(b, 7, protocol.TimestampLatest).Offset)
 	// A consumer that stood above what was lost learns of it.
 	q := proxytest.FetchOne(12, "m", [16]byte{}, 15, 1000)
@@ -385,13 +385,13 @@ func TestM10AbortedTransactionsOfOneSpan(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Transact(true, 2)
 	marker := h.Markers[0]
-	h.StartAgain(marker)
+	h.FailBack(marker)
 	h.Append(1, 0)
-	h.Stop(0, 1)
+	h.FailOverLegacy(0, 1)
 	h.Pids-- // the same producer
 	h.Transact(false, 2)
 	h.Transact(true, 1)
-	h.Show(b.Destination)
+	h.Publish(b.Destination)
 	fetch := func(at int64) kmsg.FetchResponseTopicPartition {
 		q := proxytest.FetchOne(12, "m", [16]byte{}, at, 1<<20)
 		q.IsolationLevel = 1
@@ -426,10 +426,10 @@ func TestM10AbortedTransactionsOfOneSpan(t *testing.T) {
 func TestJoinedChain(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Write(3, -1, false) // 115@12
-	h.Part.Lead(7)
-	h.Write(2, -1, false) // 117@15, end 17
-	h.Part.Lead(9)        // 119@17, empty
-	want := h.Joined()
+	h.Part.SetLeaderEpoch(7)
+	h.Write(2, -1, false)    // 117@15, end 17
+	h.Part.SetLeaderEpoch(9) // 119@17, empty
+	want := h.JoinedEpochs()
 	require.Equal(t, epoch.Chain{
 		{Epoch: 3, Start: 0},
 		{Epoch: 5, Start: 4},
@@ -517,13 +517,13 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 		b, h := stoppedBench(t)
 		h.Write(3, -1, false) // v12..14, p15..17
 		h.Write(3, -1, false) // v15..17: cut
-		h.StartAgain(15)
-		h.Foreign(4)   // p21..24
-		h.Append(3, 0) // v15..17, p25..27
-		h.Append(1, 3) // v21, p28
-		h.Stop(0, 1)   // opening at p29
+		h.FailBack(15)
+		h.WriteDirectly(4)     // p21..24
+		h.Append(3, 0)         // v15..17, p25..27
+		h.Append(1, 3)         // v21, p28
+		h.FailOverLegacy(0, 1) // opening at p29
 		h.Write(2, -1, false)
-		h.Show(b.Destination)
+		h.Publish(b.Destination)
 		require.EqualValues(t, 24, h.VEnd)
 		if c.v == 99 {
 			b.Broker.Deny["m"] = map[int16]int16{21: c.code}
@@ -541,7 +541,7 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 			require.Zero(t, only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v, 1<<20))).ErrorCode, "%+v", c)
 			require.Equal(t, kerr.OffsetOutOfRange.Code,
 				only(t, b.fetch(proxytest.FetchOne(12, "m", [16]byte{}, c.v-1, 1<<20))).ErrorCode, "%+v", c)
-			for _, r := range h.Live {
+			for _, r := range h.Visible {
 				if r.V >= c.v {
 					require.LessOrEqual(t, first.Offset, r.V, "%+v", c)
 					break
@@ -558,7 +558,7 @@ func TestAcks0ToStopped(t *testing.T) {
 	r := b.run(proxytest.ProduceReq(0, map[string][]byte{"m": proxytest.Dense(t, 0, 1, 5)}))
 	require.True(t, r.nothing)
 	require.EqualValues(t, 16, h.Part.End())
-	for _, q := range b.Broker.Asked {
+	for _, q := range b.Broker.Requests {
 		if p, ok := q.(*kmsg.ProduceRequest); ok {
 			require.EqualValues(t, 1, p.Acks)
 		}
@@ -611,7 +611,7 @@ func TestOneCheckServesManyPartitions(t *testing.T) {
 	for p := int32(partitions - 1); p > 0; p-- {
 		require.Zero(t, write(p))
 	}
-	require.Equal(t, 1+partitions/partitionsPerRoundTrip, b.Broker.AskedFor(23))
+	require.Equal(t, 1+partitions/partitionsPerRoundTrip, b.Broker.CountRequests(23))
 	require.Equal(t, retryLater, write(0), "a neighbour that has lost records stays refused")
 }
 
@@ -632,8 +632,8 @@ func TestProduceNamesAPartitionTwice(t *testing.T) {
 		require.Zero(t, a.ErrorCode)
 		require.EqualValues(t, 15+i, a.BaseOffset)
 	}
-	h.Sync()
-	h.Part.Lead(6)
+	h.UpdateEnd()
+	h.Part.SetLeaderEpoch(6)
 	h.LoseOnly(8)
 	require.True(t, h.Lost)
 	b.pass(2 * nativeCheckTTL)
@@ -671,7 +671,7 @@ func TestW3ARetryBehindAForgottenOneLeavesNoGap(t *testing.T) {
 		},
 	}
 	var written []int32
-	b.Broker.Base = func(got protocol.Batch) int64 { written = append(written, got.BaseSequence()); return -1 }
+	b.Broker.DuplicateOffset = func(got protocol.Batch) int64 { written = append(written, got.BaseSequence()); return -1 }
 	require.EqualValues(t, 11, produceOne(b, batch(5)).BaseOffset, "alone it is recognised")
 	for _, code := range []int16{retryLater, 0} {
 		for sequence := uint32(4); sequence <= 6; sequence++ {

@@ -70,7 +70,7 @@ func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 	b.switchIs(epoch.SideSource, epoch.SwitchFenced)
 	polls, read := 0, b.now
 	b.onWait = func() {
-		ctx, cancel := context.WithTimeout(t.Context(), proxytest.Patience)
+		ctx, cancel := context.WithTimeout(t.Context(), proxytest.WaitLimit)
 		defer cancel()
 		require.NoError(t, b.h.DrainWrites(ctx), "a write that waits holds up no acknowledgement")
 		polls++
@@ -79,8 +79,8 @@ func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 			read = b.now
 			b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
 		case 6:
-			h.Stop(0, 100)
-			h.Show(b.Destination)
+			h.FailOverLegacy(0, 100)
+			h.Publish(b.Destination)
 		}
 		b.View.ReadAt = read
 	}
@@ -133,8 +133,8 @@ func TestProvisionalRecordsAreNotShownW15(t *testing.T) {
 	b.onWait = func() {
 		b.onWait = nil
 		h.Append(2, 0)
-		h.Stop(0, 100)
-		h.Show(b.Destination)
+		h.FailOverLegacy(0, 100)
+		h.Publish(b.Destination)
 		b.h.switches = fakeSwitch{state: epoch.Switch{Seq: 1, Step: epoch.SwitchHeld}, provisional: true}
 	}
 	for _, when := range []string{"during a long poll", "before the request"} {
@@ -164,7 +164,7 @@ func TestEachStayHasItsOwnProducerIDW16(t *testing.T) {
 	b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
 	home := producers.TagOf("here")
 	ids := map[int64]bool{home.TagID(7): true}
-	b.Broker.Base = func(got protocol.Batch) int64 { ids[got.ProducerID()] = true; return -1 }
+	b.Broker.DuplicateOffset = func(got protocol.Batch) int64 { ids[got.ProducerID()] = true; return -1 }
 	for stay := range int16(100) {
 		b.h.moves = oneStop{stop: &producers.FailoverState{Cluster: home, Generation: 3 * stay}}
 		for first := range uint32(2) {
@@ -236,7 +236,7 @@ func TestEpochsEndBeforeTheStopOfAPlannedSwitchAsAfterIt(t *testing.T) {
 	b.h.switches = fakeSwitch{state: pointed} // the view has only just read the decision
 	before := ends()
 	b.h.switches = nil
-	h.StopBare(0, 0)
-	h.Show(b.Destination)
+	h.FailOver(0, 0)
+	h.Publish(b.Destination)
 	require.Equal(t, ends(), before)
 }

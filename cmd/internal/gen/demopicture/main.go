@@ -1,4 +1,4 @@
-// Command demopicture runs the demo for its whole minute, and writes its last screen to docs/demo.svg.
+// Command demopicture runs the demo for its full length of one minute, and saves the demo's last screen as docs/demo.svg.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// The size of a character and the margin, in pixels.
+// These are the size of a character cell and the margin, in pixels.
 const cellWidth, cellHeight, margin = 9, 19, 18
 
 func main() {
@@ -30,7 +30,7 @@ func main() {
 	})
 	if err == nil {
 		text := out.String()
-		err = os.WriteFile("docs/demo.svg", []byte(picture(text[strings.LastIndex(text, demo.CursorHome):])), 0o644)
+		err = os.WriteFile("docs/demo.svg", []byte(renderSVG(text[strings.LastIndex(text, demo.CursorHome):])), 0o644)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "demopicture:", err)
@@ -38,11 +38,13 @@ func main() {
 	}
 }
 
-// pieceRE matches an escape sequence, a character that is drawn, words with single spaces between them, or a space.
+// pieceRE splits a line of the screen into pieces. A piece is an escape sequence, a character that is drawn as a shape, a run of words
+// separated by single spaces, or one space.
 var pieceRE = regexp.MustCompile("\x1b\\[(\\d*)([A-Za-z])|[─│┌┐└┘▶◀✓]|[^ \x1b─│┌┐└┘▶◀✓]+(?: [^ \x1b─│┌┐└┘▶◀✓]+)*| ")
 
-// picture gives each piece its own place and draws the lines itself, so that it looks the same with any font.
-func picture(screen string) string {
+// renderSVG converts a terminal screen to SVG. It positions each piece of text explicitly, and draws lines and arrows as shapes, so that
+// the picture looks the same with any font.
+func renderSVG(screen string) string {
 	colours := map[string]string{
 		"":   "#d5d9e4",
 		"0":  "#d5d9e4",
@@ -53,7 +55,7 @@ func picture(screen string) string {
 		"33": "#f5b74f",
 		"36": "#7cc7ff",
 	}
-	shapes := map[string]string{ // from the middle of the cell
+	shapes := map[string]string{ // each path begins at the centre of the cell
 		"─": "m-4.5 0h9",
 		"│": "m0 -9.5v19",
 		"┌": "m4.5 0h-4.5v9.5",

@@ -7,7 +7,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// apis is docs/internals/apis.md: protocol's table.
+// apis returns the text of docs/internals/apis.md, which is generated from the table of APIs in package protocol.
 func apis() string {
 	var b strings.Builder
 	b.WriteString(`# APIs

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// configReference is docs/reference/config.md: every key, its default and what it does, made
-// from the types so that it can't differ from the code.
+// configReference returns the text of docs/reference/config.md, which lists every key with its default and its description. The page is
+// generated from the configuration's Go types, so it can't differ from the code.
 func configReference() string {
 	t := tables{first: map[reflect.Type]string{}}
 	t.rows("", reflect.ValueOf(config.Default()))
@@ -32,22 +32,24 @@ Names are read exactly as you type them, so the name 007 doesn't become the numb
 - A bootstrap list may be written as in bootstrap.servers. SSL:// and SASL_SSL:// switch TLS on.
 - Expressions are RE2, and must match a whole name. Exclude wins over include.
 - Files with secrets and certificates may [change without a restart](../how-to/secrets.md). Certificates and keys are PEM or [Java stores](../how-to/listeners.md#java-stores-and-encrypted-keys).
-` + head + t.today.String() + `
+` + head + t.current.String() + `
 ## The users file
 
 The users file is a YAML file of at most 1 MiB and 40,000 entries. Relative paths in the file start from the file's own folder.
 You can change the file without restarting Lockstep.
-` + head + users.today.String() +
+` + head + users.current.String() +
 		"\n## Keys of the older forms\n\n[Their page](../how-to/two-parts.md) explains them.\n" + head + t.older.String()
 }
 
-// tables collects the rows of the page.
+// tables collects the rows of the Markdown tables in the reference page of Lockstep's configuration: one table for the current keys, and
+// one for the keys of the older forms.
 type tables struct {
-	today, older strings.Builder
-	first        map[reflect.Type]string // the key under which a type's own keys are listed
+	current, older strings.Builder
+	// first maps each struct type to the key under which the page has already listed the type's fields.
+	first map[reflect.Type]string
 }
 
-// olderRE matches the keys that only a file without clusters has.
+// olderRE matches the keys of the configuration's older forms, which occur only in files without the key clusters.
 var olderRE = regexp.MustCompile(`^(destination|mirrors\[]\.source(_admin)?|listeners\[]\.switch)(\.|$)`)
 
 func (t *tables) rows(prefix string, v reflect.Value) {
@@ -83,7 +85,7 @@ func (t *tables) rows(prefix string, v reflect.Value) {
 			doc = doc + " It has the keys of `" + first + "`."
 			inner = reflect.Value{}
 		}
-		b := &t.today
+		b := &t.current
 		if olderRE.MatchString(key) {
 			b = &t.older
 		}

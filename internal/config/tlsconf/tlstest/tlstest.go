@@ -21,7 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// CA signs certificates.
+// CA is a certificate authority that issues TLS certificates for tests.
 type CA struct {
 	PEM  []byte
 	Pool *x509.CertPool
@@ -30,7 +30,7 @@ type CA struct {
 	key  *ecdsa.PrivateKey
 }
 
-// NewCA makes an authority.
+// NewCA creates a certificate authority with a new key.
 func NewCA(t testing.TB) *CA {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -49,7 +49,7 @@ func NewCA(t testing.TB) *CA {
 	return ca
 }
 
-// Renewed returns another certificate for the authority's key and subject, which is valid from now on.
+// Renewed returns a new certificate for the CA, with the same key and subject. The certificate is valid from now on.
 func (ca *CA) Renewed(t testing.TB) (certPEM []byte) {
 	t.Helper()
 	tmpl := *ca.cert
@@ -67,8 +67,8 @@ func serial(t testing.TB) *big.Int {
 	return n
 }
 
-// Issue makes a certificate for a subject and host names or addresses, as PEM
-// (PKCS #8 key, as Kafka takes it too).
+// Issue creates a certificate for a subject and for host names or IP addresses, and returns the certificate and its key as PEM. The key is
+// in PKCS #8, which Kafka accepts too.
 func (ca *CA) Issue(t testing.TB, subject string, hosts ...string) (certPEM, keyPEM []byte) {
 	t.Helper()
 	raw, err := asn1.Marshal(pkix.Name{CommonName: subject}.ToRDNSequence())
@@ -76,8 +76,8 @@ func (ca *CA) Issue(t testing.TB, subject string, hosts ...string) (certPEM, key
 	return ca.IssueRaw(t, raw, hosts...)
 }
 
-// Subject encodes a subject. Its arguments are pairs of an attribute (CN, O or OU) and a value, which is a string or an
-// asn1.RawValue. Kafka prints them from last to first.
+// Subject encodes a certificate's subject. Its arguments are pairs of an attribute (CN, O or OU) and a value, which is a string or an
+// asn1.RawValue. Kafka prints the attributes in reverse order.
 func Subject(t testing.TB, pairs ...any) []byte {
 	t.Helper()
 	var name pkix.RDNSequence
@@ -90,7 +90,7 @@ func Subject(t testing.TB, pairs ...any) []byte {
 	return raw
 }
 
-// OwnFiles writes the authority's certificate and key to dir/name.crt and dir/name.key.
+// OwnFiles writes the CA's own certificate and key to dir/name.crt and dir/name.key.
 func (ca *CA) OwnFiles(t testing.TB, dir, name string) (cert, key string) {
 	t.Helper()
 	der, err := x509.MarshalPKCS8PrivateKey(ca.key)
@@ -102,7 +102,7 @@ func (ca *CA) OwnFiles(t testing.TB, dir, name string) (cert, key string) {
 	return cert, key
 }
 
-// IssueRaw is Issue for an encoded subject.
+// IssueRaw is like Issue, but takes a subject that is already encoded.
 func (ca *CA) IssueRaw(t testing.TB, subject []byte, hosts ...string) (certPEM, keyPEM []byte) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -128,7 +128,7 @@ func (ca *CA) IssueRaw(t testing.TB, subject []byte, hosts ...string) (certPEM, 
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: pkcs8})
 }
 
-// Certificate is Issue for crypto/tls.
+// Certificate is like Issue, but returns a tls.Certificate.
 func (ca *CA) Certificate(t testing.TB, subject string, hosts ...string) tls.Certificate {
 	t.Helper()
 	c, err := tls.X509KeyPair(ca.Issue(t, subject, hosts...))
@@ -147,7 +147,7 @@ func (ca *CA) Files(t testing.TB, dir, name, subject string, hosts ...string) (c
 	return cert, key
 }
 
-// Write replaces a file at once.
+// Write replaces a file atomically.
 func Write(t testing.TB, path string, b []byte) {
 	t.Helper()
 	tmp := path + ".tmp"

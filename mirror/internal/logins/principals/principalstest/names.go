@@ -1,4 +1,4 @@
-// Package principalstest makes users' tables for tests.
+// Package principalstest builds tables of users for tests. Such a table maps a user's name on one cluster to the name on the other cluster.
 package principalstest
 
 import (
@@ -16,8 +16,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
 )
 
-// Names returns both directions between the clusters old and new, of which new swaps. An entry is "a=b" for a user's two names, or else
-// YAML, which may name the file "secret".
+// Names builds a table of users for two clusters called old and new, and returns its mappings in both directions. Lockstep swaps logins at
+// the cluster new. Each entry is either "a=b", for a user called a on old and b on new, or an entry of the users file in YAML. The YAML may
+// refer to a file called "secret".
 func Names(t testing.TB, entries ...string) (forth, back principals.Translator) {
 	t.Helper()
 	var list []string
