@@ -85,7 +85,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Cluster {{ $labels.cluster }} takes writes, and so does the other one
-          description: The records of one of them will have to be cut. Take its site out of the clients' address. `lockstep status` says how to go on.
+          description: The records of one of them will have to be hidden. Take its site out of the clients' address. `lockstep status` says how to go on.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/switch.md#both-clusters-take-writes
       - alert: LockstepFrontShut
         expr: lockstep_front_open{job="lockstep"} == 0
@@ -231,7 +231,7 @@ groups:
         annotations:
           summary: The cluster that a failover has left has records of {{ $labels.topic }} that the other one lacks
           description: Move its producers, then run lockstep late list.
-          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/failover.md#late-records
+          runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/how-to/failover.md#before-a-failback
       - alert: LockstepWindowFull
         expr: max by (job, mirror, topic) (lockstep_mirror_window_full{job="lockstep"}) > 0
         for: 2m
@@ -281,7 +281,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Something writes to mirrored topic {{ $labels.topic }} past the proxy
-          description: Clients never see those records; `lockstep diverged list` finds them. One or two such batches after a change of instances are late writes of the former owner, and do no harm.
+          description: Clients never see those records; `lockstep diverged list` finds them. One or two such batches after a change of instances are delayed writes of the former owner, and do no harm.
           runbook_url: https://github.com/lockstep-kafka/lockstep/blob/main/docs/reference/rights.md#rights-of-locksteps-own-users
       - alert: LockstepAclsNotInStep
         expr: |-

@@ -43,7 +43,7 @@ type ShadowStart struct {
 // batches stay hidden.
 func (b Book) Beside(s ShadowStart) (Book, error) {
 	if o := b.Log.Open(); o == nil || o.Kind != Mirrored {
-		return b, errors.New("epoch: a shadow can't begin while the log is not cut")
+		return b, errors.New("epoch: a shadow can't begin while the log is not truncated")
 	}
 	begin := b.Work().Cut
 	if !s.Keep {
@@ -167,7 +167,7 @@ func (b Book) Switch(t int64) (Book, error) {
 		return b, errors.New("epoch: there is no shadow")
 	}
 	if b.WantsAnew(t) {
-		return b, errors.New("epoch: a shadow that shares records with the log shown can't replace it with a cut")
+		return b, errors.New("epoch: a shadow that shares records with the log shown can't replace it with a truncation")
 	}
 	visible, n := b.Log, b.Shadow.Log
 	end := visible.Open().VStart

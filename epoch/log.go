@@ -39,7 +39,7 @@ type Log struct {
 //   - The leader epoch history rises strictly, and MaxEpoch is at least its newest epoch.
 func (l *Log) Validate() error {
 	if len(l.Spans) > MaxSpans {
-		return fmt.Errorf("epoch: %d spans, more than %d: too many owner changes or cuts within the retention of this partition",
+		return fmt.Errorf("epoch: %d spans, more than %d: too many owner changes or truncations within the retention of this partition",
 			len(l.Spans), MaxSpans)
 	}
 	for i := range l.Spans {

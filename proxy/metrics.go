@@ -49,7 +49,7 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	})
 	hidden := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_hidden_batches_total",
-		Help: "Batches of mirror topics that were read for clients and not shown: cut, foreign or duplicate ones.",
+		Help: "Batches of mirror topics that were read for clients and not shown: diverged, foreign or duplicate ones.",
 	}, []string{"topic"})
 	alarms := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_direct_writer_alarms_total",
@@ -66,12 +66,12 @@ func newMetrics(reg prometheus.Registerer, p *Proxy) (*metrics, error) {
 	}, []string{"topic"})
 	deadDup := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_dead_produce_answers_total",
-		Help: "Produced batches whose offset, as the broker answered it, is of a record that was cut. " +
+		Help: "Produced batches whose offset, as the broker answered it, is of a diverged record. " +
 			"Each was written again, or the producer got an error.",
 	}, []string{"topic"})
 	blind := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "lockstep_fetches_without_epoch_above_cut_total",
-		Help: "Fetches of clients that send no leader epochs, at a position above a cut: they go on in what is there now, as with Kafka itself.",
+		Help: "Fetches of clients that send no leader epochs, at a position above a truncation: they go on in what is there now, as with Kafka itself.",
 	}, []string{"topic"})
 	m.handlers = virtual.Counters{
 		NativeLost:       func(topic string, _ int32) { unsound.WithLabelValues(topic).Inc() },

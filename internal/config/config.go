@@ -156,7 +156,7 @@ type Mirror struct {
 	SameOffsets            SameOffsets `yaml:"same_offsets" doc:"Prepare the topics to [leave Lockstep with their offsets](../how-to/detach.md#with-the-same-offsets). Set it before they are first mirrored."`
 	ZeroLoss               ZeroLoss    `yaml:"zero_loss" doc:"Topics whose clients [wait for both clusters](../how-to/zero-loss.md)."`
 	ReplicationFactor      int         `yaml:"replication_factor" doc:"Of topics created on the destination. 0: the source's, as far as there are brokers, and at least the destination's default."`
-	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"true: what the source loses in an unclean election is cut here too. false: such a partition is FAILED."`
+	UncleanLeaderElection  bool        `yaml:"unclean_leader_election" also:"mirror.unclean.leader.election.enable mirror.support.unclean.leader.election" doc:"true: what the source loses in an unclean election is hidden here too. false: such a partition is FAILED."`
 	BumpStep               int32       `yaml:"bump_step" doc:"By how much a failover at least raises the leader epoch, so that it passes the source's."`
 	Acks                   Acks        `yaml:"acks" doc:"Whether all in-sync replicas or the leader must have a mirrored record. Clients see only those below the high watermark."`
 	MaxBytesPerSecond      Bytes       `yaml:"max_bytes_per_second" doc:"[Most bytes](../how-to/mirroring.md#limit-the-speed) that all instances together fetch. Partitions that are caught up go first. 0: no limit."`
@@ -170,7 +170,7 @@ type Mirror struct {
 	RetryBackoffMax        Duration    `yaml:"retry_backoff_max" doc:"Longest such pause."`
 	RetryAttempts          int         `yaml:"retry_attempts" doc:"Tries before a FAILED partition waits for the operator."`
 	SpoolMaxBytes          Bytes       `yaml:"spool_max_bytes" doc:"How much of one partition may wait behind an open transaction. At least 1MiB."`
-	WatchAfterFailover     Duration    `yaml:"watch_after_failover" also:"watch_after_stop" doc:"How long after a failover Lockstep counts late records. 0: not at all."`
+	WatchAfterFailover     Duration    `yaml:"watch_after_failover" also:"watch_after_stop" doc:"How long after a failover Lockstep counts diverged records. 0: not at all."`
 
 	parentName string // If this Mirror represents a wave, parentName is the name of the mirror that contains the wave.
 }

@@ -67,16 +67,16 @@ func (s *Service) previewFailback(ctx context.Context, sel Selection, found []*l
 	amount := plural.Of(offsets, "offset")
 	switch {
 	case len(out.Truncations) == 0 && refused == 0:
-		out.Effects = append(out.Effects, "A failback here cuts nothing, because the source has all that is here.")
+		out.Effects = append(out.Effects, "A failback here hides nothing, because the source has all that is here.")
 	case offsets > 0 && err != nil:
 		out.Effects = append(out.Effects,
-			fmt.Sprintf("A failback here cuts up to %s that clients have written. The source can't say which of them it has: %v.",
+			fmt.Sprintf("A failback here hides up to %s that clients have written. The source can't say which of them it has: %v.",
 				amount, err))
 	case offsets > 0:
-		out.Effects = append(out.Effects, "A failback here cuts "+amount+" that the source does not have.")
+		out.Effects = append(out.Effects, "A failback here hides "+amount+" that the source does not have.")
 	}
 	if unknown > 0 {
-		out.Effects = append(out.Effects, "It is not known how much a failback cuts from "+plural.Of(unknown, "partition")+".")
+		out.Effects = append(out.Effects, "It is not known how much a failback hides in "+plural.Of(unknown, "partition")+".")
 	}
 	if refused > 0 {
 		out.Effects = append(out.Effects,
@@ -86,8 +86,8 @@ func (s *Service) previewFailback(ctx context.Context, sel Selection, found []*l
 	out.Effects = append(out.Effects,
 		"Lockstep then mirrors "+which+" again. The copy is read-only, and the source goes on taking the clients' writes.")
 	if len(out.Truncations) > 0 && s.o.FailedOverTopics != nil {
-		out.Effects = append(out.Effects, out.Commands.Sprintf("The clients stay on the source. Afterwards, %s saves what was cut.",
-			problem.Run("diverged export --all --output cut.jsonl")))
+		out.Effects = append(out.Effects, out.Commands.Sprintf("The clients stay on the source. Afterwards, %s saves the diverged records.",
+			problem.Run("diverged export --all --output diverged.jsonl")))
 	} else if len(out.Truncations) > 0 {
 		out.SourceCommand = sel.Command("failover")
 		out.Effects = append(out.Effects,

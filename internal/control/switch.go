@@ -47,7 +47,7 @@ func (s *Service) checkSwitchAllows(r Request, found []*ledger.Partition) error 
 		case r.Verb == Failback && clients.OnThisCluster:
 			return Error{
 				Kind:  Refused,
-				Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would cut their records", mirror),
+				Cause: fmt.Sprintf("failback is refused: the clients of mirror %s were switched here, and it would hide their records", mirror),
 			}.Advise("%s moves them to the source, and mirrors that again", problem.Run("switch --mirror", mirror, "--back"))
 		case failsOverAll && !clients.OnThisCluster && s.hasFront(mirror):
 			// The mirror's clients are still on the source, and connect through a front. A failover moves no client, so that front

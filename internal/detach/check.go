@@ -332,7 +332,7 @@ func (s *Session) checkOffsets(r *Report) {
 					"reset it through Lockstep, or name it in --skip-group if it reads at the brokers already",
 					problem.Quoted(m.Group), o.Old, o.Partition, end)
 			case epochEnd >= 0 && o.Old > epochEnd && !s.o.IgnoreEpochs:
-				r.addObstacle("group %s stands at %d in partition %d, but its leader epoch %d ends at %d, so it may have read records that were cut: "+
+				r.addObstacle("group %s stands at %d in partition %d, but its leader epoch %d ends at %d, so it may have read diverged records: "+
 					"let it read and commit through Lockstep, or add --ignore-epochs if its client commits outdated epochs",
 					problem.Quoted(m.Group), o.Old, o.Partition, o.OldEpoch, epochEnd)
 			}

@@ -255,7 +255,7 @@ func (s *Session) checkDivergedRecords(ctx context.Context, r *Recopy, parts []*
 	if all == 0 {
 		return nil, err
 	}
-	return []string{r.Commands.Sprintf("only the copy has %s, cut or written past Lockstep: save what was cut with %s "+
+	return []string{r.Commands.Sprintf("only the copy has %s, truncated or written past Lockstep: save the truncated ones with %s "+
 		"and the rest at the brokers, then add --discard-local",
 		plural.Of(all, "hidden record"), problem.Run("diverged export --topic", topic))}, err
 }

@@ -281,11 +281,11 @@ func partitionRemarksWith(p control.Partition, showDiverged problem.Command) pro
 		out = append(out, "waits for instance "+strings.Join(p.WaitingFor, ", "))
 	}
 	if c := p.Truncation; c != nil && c.End > max(c.From, c.Same) {
-		out = append(out, commands.Sprintf("its failback cut %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showDiverged))
+		out = append(out, commands.Sprintf("its failback truncated %s from %d on (%s)", plural.Of(c.End-c.From, "offset"), c.From, showDiverged))
 	}
 	if hasLateRecords(p) {
 		out = append(out, commands.Sprintf("the source has %s beyond the failover: %s",
-			plural.Of(p.Diverged.Offsets, "late offset"), problem.Run("late list --topic", p.Topic)))
+			plural.Of(p.Diverged.Offsets, "diverged offset"), problem.Run("late list --topic", p.Topic)))
 	}
 	if p.Detach == ledger.Detached {
 		out = append(out, "detached: clients use the brokers")

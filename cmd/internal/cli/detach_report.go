@@ -201,7 +201,7 @@ func describeKind(kind detach.Kind) string {
 	return map[detach.Kind]string{
 		detach.Own:      "Lockstep's filler, or its JSON with key lockstep.span.N",
 		detach.Copies:   "records a second time",
-		detach.Diverged: "records that were cut or bypassed the proxy",
+		detach.Diverged: "diverged records, also those that bypassed the proxy",
 		detach.Deleted:  "records that the source has deleted",
 		detach.Header:   "an extra header, " + protocol.DeltaHeader,
 	}[kind]

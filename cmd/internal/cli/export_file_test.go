@@ -75,7 +75,7 @@ func TestRecordsAreNeverExportedOverOthers(t *testing.T) {
 				return err
 			})
 		cmd.SetOut(t.Output())
-		cmd.SetArgs([]string{"--all", "--output", filepath.Join(dir, "cut.jsonl")})
+		cmd.SetArgs([]string{"--all", "--output", filepath.Join(dir, "diverged.jsonl")})
 		return cmd.ExecuteContext(t.Context())
 	}
 	failure := errors.New("the broker has gone")
@@ -85,7 +85,7 @@ func TestRecordsAreNeverExportedOverOthers(t *testing.T) {
 		require.NoError(t, export(topic, nil))
 	}
 	require.ErrorIs(t, export("", failure), failure)
-	require.ErrorContains(t, export("broken", failure), "cut.jsonl.incomplete")
+	require.ErrorContains(t, export("broken", failure), "diverged.jsonl.incomplete")
 	var topics []string
 	for _, content := range filesIn(t, dir) {
 		topics = append(topics, strings.Split(content, `"`)[3])

@@ -17,17 +17,17 @@ func failbackCommand() *cobra.Command {
 		successText: "Mirroring again: Lockstep copies %s from the source, which goes on taking the clients' writes. The copy is read-only.",
 		details:     addFailbackDetails,
 	}
-	cmd := v.command(control.Failback, "Mirror from the source again, and cut what it lacks",
+	cmd := v.command(control.Failback, "Mirror from the source again, and hide the diverged records",
 		`Make this cluster follow its source again. Run it on the side that is to follow, not on the side where clients write.
 
 From then on, Lockstep refuses clients' writes to the selected partitions, which must be STOPPED. It keeps the records that
-both sides share and cuts the others, which lockstep diverged can still export. At a terminal it asks before it cuts. The
-command waits until all are MIRRORING, and prints where it has cut. Unless you name topics, it leaves out the partitions
-that mirror already or are PAUSED.`)
+both sides share and hides the diverged ones, which lockstep diverged can still export. At a terminal it asks before it hides
+any. The command waits until all are MIRRORING, and prints where it has truncated. Unless you name topics, it leaves out the
+partitions that mirror already or are PAUSED.`)
 	cmd.Example = `  lockstep failback --all --dry-run
   lockstep failback --all`
 	var dryRun bool
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be cut")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be hidden")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		// The preview shows which records the failback would truncate. A dry run ends after the preview. A real failback shows the preview
 		// and prompts for confirmation only if a person is at the terminal. With --json, a script is reading the output.
@@ -40,7 +40,7 @@ that mirror already or are PAUSED.`)
 	}
 	cmd.Aliases = []string{"start"}
 	cmd.Flags().BoolVar(&v.req.DiscardLocal, "discard-local", false,
-		"cut all records of a topic that has nothing in common with the source")
+		"hide all records of a topic that has nothing in common with the source")
 	return cmd
 }
 
@@ -68,23 +68,23 @@ func addFailbackDetails(a *textOutput, r *control.Result) {
 	}
 	switch {
 	case offsets == 1:
-		a.printf("1 offset that the source does not have was cut.")
+		a.printf("1 offset that the source does not have was hidden.")
 	case offsets > 1:
-		a.printf("%d offsets that the source does not have were cut.", offsets)
+		a.printf("%d offsets that the source does not have were hidden.", offsets)
 	case r.Done && unreported == 0:
-		a.printf("Nothing was cut.")
+		a.printf("No record had diverged.")
 	}
 	if a.wide {
-		a.table(table.Row{"mirror", "topic", "partition", "state", "failback", "cut from", "offsets cut"}, all)
+		a.table(table.Row{"mirror", "topic", "partition", "state", "failback", "hidden from", "offsets hidden"}, all)
 	} else {
 		addTruncations(a, truncations)
 	}
 	if offsets > 0 {
 		a.printf("Their records stay hidden until retention removes them. To save them, run %s.",
-			problem.Run("diverged export --all --output cut.jsonl"))
+			problem.Run("diverged export --all --output diverged.jsonl"))
 	}
 	if unreported > 0 {
-		a.entry(iconWarning, a.commands.Sprintf("An older release did this for %s, and did not note whether it cut records: %s shows that",
+		a.entry(iconWarning, a.commands.Sprintf("An older release did this for %s, and did not note whether it hid records: %s shows that",
 			plural.Of(unreported, "partition"), problem.Run("diverged list")))
 	}
 }
@@ -96,5 +96,5 @@ func addTruncations(a *textOutput, truncations []control.Truncation) {
 	for _, c := range truncations {
 		rows = append(rows, table.Row{c.Topic, c.Partition, num(c.From), num(c.Offsets)})
 	}
-	a.table(table.Row{"topic", "partition", "cut from", "offsets cut"}, rows)
+	a.table(table.Row{"topic", "partition", "hidden from", "offsets hidden"}, rows)
 }

@@ -40,7 +40,7 @@ func previewFailback(cmd *cobra.Command, v *stateCommand, dryRun bool) (goOn boo
 	if err := printFailbackPreview(cmd, &p); err != nil || dryRun {
 		return false, err
 	}
-	err = confirm(cmd, "Cut these records here?")
+	err = confirm(cmd, "Hide these records here?")
 	return err == nil, err
 }
 

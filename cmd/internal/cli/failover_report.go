@@ -216,7 +216,7 @@ func (s failoverSummary) addDetails(a *textOutput, sel control.Selection) {
 		a.printf("An open transaction may still commit on the source, and its records in other partitions may be here.")
 	}
 	if s.keysMissing > 0 {
-		a.printf("Compaction may have removed values in favour of records that were cut. A failback brings back those that the source still has.")
+		a.printf("Compaction may have removed values in favour of diverged records. A failback brings back those that the source still has.")
 	}
 	if len(s.NewTopics) > 0 {
 		a.printf("The failover found new topics or partitions on the source: %s.", listSome(s.NewTopics))

@@ -166,7 +166,7 @@ func printSetup(cmd *cobra.Command, o setup.Options, r *setup.Result) error {
 		a.printf("Lockstep only reads %s, and mirrors nothing back to it: docs/how-to/read-only.md has the limits.", r.Clusters[0].Called)
 	}
 	addStartInstructions(a, r, o.Standby)
-	a.printf("Then ask for its verdict. Clients can move to %s, as %s describes.", r.Front, page)
+	a.printf("Then ask for its status. Clients can move to %s, as %s describes.", r.Front, page)
 	a.command(problem.Run("status"))
 	return a.flush()
 }

@@ -112,7 +112,7 @@ func aGoodDay(t *world.World, s *site, n int) {
 		"groups sync --all":            fmt.Sprint(n, " groups are in step"),
 		"verify":                       "Both sides are equal",
 		"acls --mirror dc1":            "The destination has the ACLs",
-		"diverged":                     "No cut",
+		"diverged":                     "hides no diverged",
 		"recover --all":                "Recovered",
 	} {
 		s.shows(line, 0, linesIfWell, result)
@@ -123,9 +123,9 @@ func aGoodDay(t *world.World, s *site, n int) {
 	s.shows("pause --all", 0, linesIfWell, "Paused: .* "+all)
 	s.shows("resume --all", 0, linesIfWell, "Resumed: .* "+all)
 	s.shows("failover --all", 0, linesIfWell, "Failed over: clients can write to "+all+` through Lockstep\. Nothing is missing`)
-	s.shows("late", 0, linesIfWell, "The source has no late records")
-	s.shows("failback --all --dry-run", 0, linesIfWell, "A failback here cuts nothing")
-	s.shows("failback --all", 0, linesIfWell, "Mirroring again: .* Nothing was cut")
+	s.shows("late", 0, linesIfWell, "The source has no diverged records")
+	s.shows("failback --all --dry-run", 0, linesIfWell, "A failback here hides nothing")
+	s.shows("failback --all", 0, linesIfWell, "Mirroring again: .* No record had diverged")
 
 	s.end()
 	s.saveWithFront()
@@ -161,8 +161,8 @@ func aBadDay(t *world.World, s *site, n int) {
 		records = append(records, &kgo.Record{Topic: topic, Value: []byte("only here")})
 	}
 	require.NoError(t, client.ProduceSync(t.Context(), records...).FirstErr())
-	s.shows("failback --all --dry-run", 0, linesInTrouble, fmt.Sprintf(`A failback here cuts %d offsets .* \$ lockstep failover --all$`, n))
-	s.shows("failback --all", 0, linesInTrouble, fmt.Sprintf("Mirroring again: .* %d offsets that the source does not have were cut", n))
+	s.shows("failback --all --dry-run", 0, linesInTrouble, fmt.Sprintf(`A failback here hides %d offsets .* \$ lockstep failover --all$`, n))
+	s.shows("failback --all", 0, linesInTrouble, fmt.Sprintf("Mirroring again: .* %d offsets that the source does not have were hidden", n))
 	s.shows("diverged", 0, linesInTrouble, fmt.Sprintf("Lockstep hides %d diverged records", n))
 
 	// The destination refuses all records.

@@ -15,17 +15,18 @@ import (
 )
 
 func divergedCommand() *cobra.Command {
-	return groupWithDefault(divergedListCommand, "diverged", "List, export or import the records that were cut",
+	return groupWithDefault(divergedListCommand, "diverged", "List, export or import the diverged records that Lockstep hides",
 		divergedExportCommand(), divergedImportCommand())
 }
 
-const divergedLong = `A failback cuts the records that the other side never had, and an unclean election on the source cuts those that the source
-has lost. Such records stay hidden in the destination's topic until retention removes them. This command reads the
+const divergedLong = `Diverged records are records that only one cluster has. A failback hides those that the other side never had, and after an
+unclean election on the source, Lockstep hides those that the source has lost. They stay in the destination's topic until
+retention removes them. Before a failback, lockstep late finds the source's diverged records. This command reads the
 destination's topic and ledger directly, with the configuration's credentials; no Lockstep has to run. Records of aborted
 and open transactions are left out.
 
-It also finds the records that somebody has written past the proxy while the topic was mirrored. They have the origin
-"direct", the brokers' own offset, and the epoch -1.
+It also finds the records that somebody has written past the proxy while the topic was mirrored. They have the brokers'
+own offset, the epoch -1, and in JSON the origin "direct".
 
 A record counts only with evidence that the cluster in use lacks it. So after a switch, the command waits until the mirror back
 has compared the logs. While a copy is behind, it may ask the source too. If a partition can't be judged, the command finishes
@@ -36,7 +37,7 @@ func divergedListCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "list",
-		Short: "List the records that were cut, by ranges",
+		Short: "List the hidden diverged records, by ranges",
 		Long:  divergedLong + "\n\nOne row for each leader epoch; holes inside a range are possible.\n\n" + exitCodes,
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -69,7 +70,7 @@ func divergedListCommand() *cobra.Command {
 				return incompleteScanError(open)
 			}
 			if len(rows) == 0 && foreign == 0 {
-				a := newOutput(cmd, "No cut has left records behind.")
+				a := newOutput(cmd, "Lockstep hides no diverged records.")
 				if s := invocationOf(cmd.Context()); s.twoLedgers {
 					a.printf("That holds for cluster %s. %s looks at the other.",
 						s.direction.To, d.suggest("diverged list").With("--cluster", s.direction.From))
@@ -81,8 +82,12 @@ func divergedListCommand() *cobra.Command {
 			var records int64
 			for _, r := range rows {
 				records += r.Records
+				origin := string(r.Origin)
+				if r.Origin == diverged.Direct {
+					origin = "past the proxy"
+				}
 				trs = append(trs, table.Row{
-					r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, r.Origin, timestamp(r.MinTime), timestamp(r.MaxTime),
+					r.Topic, r.Partition, r.First, r.Last, r.Epoch, r.Records, origin, timestamp(r.MinTime), timestamp(r.MaxTime),
 				})
 			}
 			a := newOutput(cmd, "Lockstep hides %s from clients.", plural.Of(records, "diverged record"))
@@ -94,9 +99,9 @@ func divergedListCommand() *cobra.Command {
 			a.table(header, trs)
 			if foreign > 0 {
 				a.entry(iconWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). "+
-					"Rows with the origin direct were written past the proxy, and show the brokers' offsets", foreign))
+					"Rows that were written past the proxy show the brokers' offsets", foreign))
 			}
-			a.printf("To save them, run %s.", d.suggest("diverged export").With("--output", "cut.jsonl"))
+			a.printf("To save them, run %s.", d.suggest("diverged export").With("--output", "diverged.jsonl"))
 			return errors.Join(a.flush(), incompleteScanError(open))
 		},
 	}
@@ -110,7 +115,7 @@ func divergedExportCommand() *cobra.Command {
 	var d partitionFlags
 	cmd := &cobra.Command{
 		Use:   "export",
-		Short: "Export the records that were cut, as JSON lines",
+		Short: "Export the hidden diverged records as JSON lines",
 		Long: divergedLong + `
 
 One JSON object for each record: topic, partition, offset and leader epoch as they were shown, timestamp in milliseconds,

@@ -40,12 +40,12 @@ partitions must be STOPPED there. The records keep their partition, order, key, 
 record is chosen if it matches all the flags given; the bounds are inclusive.
 
 Each transaction also notes in the ledger which records it holds. So you may interrupt the command, repeat it, and make choices
-that overlap. It also skips the records that were imported on the mirror's source, or appended as late records on either side.
+that overlap. It also skips the records that were imported on the mirror's source, or that lockstep late appended on either side.
 It skips those that the cluster has at their own offsets, and those that an idempotent producer has sent again after the
 failover, and says how many.
 
 What a transaction has written to the selected partitions is imported all or none, so one that the other flags choose only in
-part is skipped. After a failover, exactly-once applications repeat the transactions that were cut. Add --skip-transactions then,
+part is skipped. After a failover, exactly-once applications repeat the diverged transactions. Add --skip-transactions then,
 or their output is there twice.
 
 In a compacted topic an old record replaces a newer one with its key. So without --compacted, the command skips such topics

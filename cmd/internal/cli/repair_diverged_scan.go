@@ -72,7 +72,7 @@ func (d *partitionFlags) scanDiverged(cmd *cobra.Command, f func(p *ledger.Parti
 	err = withView(ctx, opts, func(v *ledger.View) error {
 		otherLedger := invocationOf(ctx).otherLedger
 		if d.needsFailback(v, otherLedger) {
-			advice := problem.Say("%s Run %s first, and then this command again: only the failback cuts the records that the source lacks.",
+			advice := problem.Say("%s Run %s first, and then this command again: only the failback hides the records that the source lacks.",
 				iconWarning, (&partitionFlags{sel: d.sel}).suggest("failback"))
 			fmt.Fprintln(cmd.ErrOrStderr(), withFlags(cmd, advice))
 		}

@@ -25,7 +25,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-const lateLong = `Late records are the committed records that a source has and a STOPPED partition lacks: those that the failover left behind,
+const lateLong = `Diverged records are records that only one cluster has. This command finds them on the source, until a failback hides them
+there. They are the committed records that the source has and a STOPPED partition lacks: those that the failover left behind,
 those written to the source afterwards, and those of transactions that were open at the failover and committed later. So are
 the records of partitions and selected topics that the source has and that were never mirrored. Records that were appended
 or imported here no longer count, nor do those that an idempotent producer has sent again to this cluster. This reads both
@@ -33,7 +34,7 @@ clusters directly, with the configuration's credentials, so the source must answ
 can't be read or written, the command finishes the others, names it, and fails.`
 
 func lateCommand() *cobra.Command {
-	return groupWithDefault(lateListCommand, "late", "List, export or append what only the source has", lateExportCommand(), lateAppendCommand())
+	return groupWithDefault(lateListCommand, "late", "List, export or append the diverged records that are still on the source", lateExportCommand(), lateAppendCommand())
 }
 
 // lateRun is the state of one run of `lockstep late`, which lists, exports or appends the records that only the former source has after a
@@ -153,7 +154,7 @@ func (l *lateRun) joinedError() error {
 	}
 	switch n := len(l.errs); {
 	case n == 0 && len(l.rows) == 0:
-		return problem.Errorf("no selected partition is failed over, so none has late records: %s shows their states",
+		return problem.Errorf("no selected partition is failed over, so none has diverged records: %s shows their states",
 			problem.Run("describe"))
 	case n > most:
 		return errors.Join(append(l.errs[:most], fmt.Errorf("and %d more; --topic shows those of one topic", n-most))...)
@@ -230,16 +231,16 @@ func (r *lateRow) count(rec *kgo.Record) {
 func (r lateRow) warning() string {
 	var out []string
 	if r.FailedBack {
-		out = append(out, "the source has mirrored it from here since, which cut its late records; lockstep diverged finds them on that side")
+		out = append(out, "the source has mirrored it from here since, which hid its diverged records; lockstep diverged finds them on that side")
 	}
 	if r.Deleted {
-		out = append(out, "the topic was deleted on the source, with any late records that it had")
+		out = append(out, "the topic was deleted on the source, with any diverged records that it had")
 	}
 	if r.Undecided > 0 {
 		out = append(out, "a transaction that is open on the source holds back "+plural.Of(r.Undecided, "more offset"))
 	}
 	if r.Gone > 0 {
-		out = append(out, "the source has already deleted "+plural.Of(r.Gone, "late offset"))
+		out = append(out, "the source has already deleted "+plural.Of(r.Gone, "diverged offset"))
 	}
 	return strings.Join(out, "; ")
 }
@@ -272,7 +273,7 @@ func lateListCommand() *cobra.Command {
 	var d partitionFlags
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "Count the late records of each partition", Long: lateLong + "\n\n" + exitCodes, Args: cobra.NoArgs,
+		Use: "list", Short: "Count the diverged records of each partition", Long: lateLong + "\n\n" + exitCodes, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			rows, err := d.runLate(cmd, func(l *lateRun, src *late.Source) ([]late.Range, error) {
 				return l.read(cmd.Context(), src, func(writeback.Record) error { return nil })
@@ -295,10 +296,10 @@ func lateListCommand() *cobra.Command {
 func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 	records := countLateRecords(rows)
 	if records == 0 {
-		a := newOutput(cmd, "The source has no late records to read for %s.", plural.Of(len(rows), "partition"))
+		a := newOutput(cmd, "The source has no diverged records to read for %s.", plural.Of(len(rows), "partition"))
 		addLateRemarks(a, rows)
 		if slices.ContainsFunc(rows, func(r lateRow) bool { return r.SentAgain > 0 }) {
-			a.printf("%s counts them as late until you run %s.", problem.Run("status"), d.suggest("late append"))
+			a.printf("%s counts them as diverged until you run %s.", problem.Run("status"), d.suggest("late append"))
 		}
 		return a.flush()
 	}
@@ -317,7 +318,7 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 	}
 	a.table(header, trs)
 	addLateRemarks(a, rows)
-	a.printf("To save them, run %s.", d.suggest("late export").With("--output", "late.jsonl"))
+	a.printf("To save them, run %s.", d.suggest("late export").With("--output", "diverged.jsonl"))
 	a.printf("To append them here, run %s.", d.suggest("late append"))
 	return a.flush()
 }
@@ -325,7 +326,7 @@ func printLate(cmd *cobra.Command, d *partitionFlags, rows []lateRow) error {
 func lateExportCommand() *cobra.Command {
 	var d partitionFlags
 	cmd := &cobra.Command{
-		Use: "export", Short: "Export the late records as JSON lines",
+		Use: "export", Short: "Export the diverged records as JSON lines",
 		Long: lateLong +
 			"\n\nThe lines are those of lockstep diverged export, with the source's offsets and the origin \"late\".\n\n" + exitCodes,
 	}
@@ -350,7 +351,7 @@ func lateAppendCommand() *cobra.Command {
 	var d partitionFlags
 	var asJSON, compacted bool
 	cmd := &cobra.Command{
-		Use: "append", Short: "Append the late records here, each of them once", Args: cobra.NoArgs,
+		Use: "append", Short: "Append the diverged records here, each of them once", Args: cobra.NoArgs,
 		Long: lateLong + `
 
 The records keep their partition, order, key, headers and timestamp. They get new offsets, after what clients have written
@@ -388,7 +389,7 @@ none. Consumers with read_uncommitted also see a transaction that was aborted.
 	}
 	d.register(cmd)
 	cmd.Flags().BoolVar(&compacted, "compacted", false,
-		"append to compacted topics too, where a late record replaces a newer one with its key")
+		"append to compacted topics too, where a diverged record replaces a newer one with its key")
 	jsonFlag(cmd, &asJSON)
 	wideFlag(cmd)
 	return cmd

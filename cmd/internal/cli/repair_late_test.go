@@ -103,7 +103,7 @@ func TestATopicDeletedHereIsNotLate(t *testing.T) {
 		_, err := s.dst.adm.DeleteTopic(t.Context(), "t-deleted")
 		require.NoError(t, err)
 		s.comesTo("status --check", exitFailedOver, "can write to 1 topic here")
-		s.says("late list", 0, "no late records to read for 1 partition")
+		s.says("late list", 0, "no diverged records to read for 1 partition")
 
 		s.src.grow("t-wide")
 		s.src.write("t-wide", 1, 9)

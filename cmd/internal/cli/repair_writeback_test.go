@@ -92,7 +92,7 @@ func (c *side) deny(name string) *atomic.Bool {
 // asCut returns a file with the late records, as an export at the source has them after a failback. changes are
 // patterns and their replacements in turn.
 func (s *site) asCut(changes ...string) string {
-	path := filepath.Join(s.t.TempDir(), "cut.jsonl")
+	path := filepath.Join(s.t.TempDir(), "diverged.jsonl")
 	s.says("late export --all --output "+path, 0, "")
 	exported, err := os.ReadFile(path)
 	require.NoError(s.t, err)
@@ -195,7 +195,7 @@ func TestH19ARetryThatTheMirrorHasBrought(t *testing.T) {
 		s.src.send("t-1", (&producers.FailoverState{}).MovedID(7), 1, 1)
 		s.failedOver(1)
 		const line = `{"topic":"t-1","partition":0,"offset":%d,"epoch":0,"timestamp":1000,"key":"aw==","value":"c2FtZQ==","producer":{"id":7,"epoch":0,"sequence":%d}}` + "\n"
-		file := filepath.Join(t.TempDir(), "cut.jsonl")
+		file := filepath.Join(t.TempDir(), "diverged.jsonl")
 		require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, line+line, 3, 0, 4, 1), 0o600))
 		s.says("diverged import --all --dry-run --without-source -i "+file, 0, "^Would import 2 records")
 		s.says("diverged import --all -i "+file, 0, "^Imported 1 record.\nSkipped 1 record that producers have sent again")

@@ -168,17 +168,17 @@ func TestStartSaysWhatWasCut(t *testing.T) {
 	require.Regexp(t, `ta .* done +│ - +│ 0 `, out)
 	require.Regexp(t, `tb .* done +│ 40 +│ 12 `, out)
 	require.Regexp(t, `tc .* done +│ - +│ - `, out)
-	require.Contains(t, out, "12 offsets that the source does not have were cut.")
-	require.Contains(t, out, "`lockstep diverged export --all --output cut.jsonl --config FILE`")
-	require.Contains(t, out, "An older release did this for 1 partition, and did not note whether it cut records")
+	require.Contains(t, out, "12 offsets that the source does not have were hidden.")
+	require.Contains(t, out, "`lockstep diverged export --all --output diverged.jsonl --config FILE`")
+	require.Contains(t, out, "An older release did this for 1 partition, and did not note whether it hid records")
 
 	says := func(cuts ...*ledger.Truncation) string {
 		url, _ := answers(t, of(cuts...))
 		out, _ := runCLI(t, "failback", "--all", "--admin", url)
 		return out
 	}
-	require.Regexp(t, `^Mirroring again: .* 2 partitions of 2 topics .*\nNothing was cut\.\n$`, says(none, none))
-	require.NotContains(t, says(none, nil), "Nothing was cut")
+	require.Regexp(t, `^Mirroring again: .* 2 partitions of 2 topics .*\nNo record had diverged\.\n$`, says(none, none))
+	require.NotContains(t, says(none, nil), "No record had diverged")
 	many := says(append(slices.Repeat([]*ledger.Truncation{some}, 12), none)...)
 	require.Regexp(t, `(?s)144 offsets.* te .*… and 7 more`, many)
 	require.NotContains(t, many, " tm ")

@@ -99,7 +99,7 @@ func TestVerdictNamesAWriterPastTheProxy(t *testing.T) {
 		s.ready(1)
 		s.dst.write("t-idle", 0, 2)
 		out := s.comesTo("status --check", exitNotNow, `^Not ready to fail over: 1 partition written to past the proxy;.*\(t-idle-0\)`)
-		s.says(s.advice(out, "Cause"), 0, `t-idle .* 2 │ direct`)
+		s.says(s.advice(out, "Cause"), 0, `t-idle .* 2 │ past the proxy`)
 
 		s.end()
 		s.dst.write("t-idle", 0, 1)

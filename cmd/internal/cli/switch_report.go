@@ -143,7 +143,7 @@ func describeSwitchStep(name string) string {
 		"arm":          "Preparing all instances",
 		"transactions": "Waiting for open transactions to end",
 		"prepare":      "Preparing the partitions' failover",
-		"fence":        "Holding the clients back",
+		"fence":        "Pausing the clients",
 		"ends":         "Looking for writers past the front",
 		"catch up":     "Mirroring the last records",
 		"stop":         "Waiting until every copy is complete",

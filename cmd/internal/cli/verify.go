@@ -49,14 +49,14 @@ where the logs and their leader epochs begin and end. It skips the records that 
 
 The comparison of a partition ends at the offset that both sides had reached when the command began, or at the first
 difference, which it prints. The two cleaners of a compacted topic run at different times, so only the last value of each key
-must be equal there. If a partition is cut during the comparison, it shows as different or not compared; run the command again.
+must be equal there. If a partition is truncated during the comparison, it shows as different or not compared; run the command again.
 
 Records that the destination has deleted while the source still has them are a difference, unless they are past the
 source's own retention too. A new topic or partition that the mirror has not begun yet counts as not compared, and with
 --caught-up as different.
 
 With --resume, a file records how far the partitions were equal, and the next run goes on from there. Compacted topics, and
-partitions that were cut since, are compared from their start.
+partitions that were truncated since, are compared from their start.
 
 Exit codes: 0 equal, 1 different, 2 not (all) compared, or wrong usage. Both clusters and the proxy must run.`,
 		Args: cobra.NoArgs,

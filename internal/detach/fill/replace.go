@@ -19,7 +19,7 @@ func (e NotReplaceableError) Error() string { return string(e) }
 
 const (
 	errLarge  NotReplaceableError = "the copy is too large or too old"
-	errOthers NotReplaceableError = "the copy has records that were cut, repeated or written by others"
+	errOthers NotReplaceableError = "the copy has records that have diverged, were repeated or were written by others"
 
 	// maxReplacedBytes is the size of the largest copy of a partition that Lockstep replaces without an operator.
 	maxReplacedBytes = 64 << 20

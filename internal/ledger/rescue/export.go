@@ -246,7 +246,7 @@ func (p *importedPartition) verify(ctx context.Context, x *Export, logs []*broke
 			return fmt.Errorf("it was failed over, rewritten or written to directly after the export, at the brokers' offset %d", h.P)
 		case !h.Stamped:
 		case isLaterGeneration(h.Gen, l.LastGen):
-			return fmt.Errorf("its mirroring was restarted or cut after the export, at the brokers' offset %d", h.P)
+			return fmt.Errorf("its mirroring was restarted or its log truncated after the export, at the brokers' offset %d", h.P)
 		case open.Kind == epoch.Mirrored && h.Gen == open.Gen:
 			unseen = false
 			if h.Epoch > l.Chain.Newest() {

@@ -191,7 +191,7 @@ func (r *logReplay) beginGeneration(b epoch.Batch) error {
 		return fmt.Errorf("its records from offset %d on were written again, and the batch that tells from where is gone", v)
 	case v == end, r.ranges[n-1].epoch == b.Epoch, v > end && exact && next:
 	default:
-		r.doubt = fmt.Sprintf("it was cut at or below offset %d, and no later failover says which records before that count", v)
+		r.doubt = fmt.Sprintf("it was truncated at or below offset %d, and no later failover says which records before that count", v)
 	}
 	r.gen = b.Gen
 	r.addVisible(b, b.V, b.Epoch)

@@ -73,7 +73,7 @@ func parseLine(text []byte) (*Line, error) {
 		}
 	}
 	if l.Origin == Late { // a failback may have mirrored the record since the export
-		return nil, problem.Errorf("it is a late record, which %s appends", problem.Run("late append --all"))
+		return nil, problem.Errorf("it was exported from the source before a failback, so %s appends it", problem.Run("late append --all"))
 	}
 	return &l, nil
 }

@@ -214,7 +214,7 @@ func mayCopyFrom(p *ledger.Partition, cluster string) bool {
 
 var (
 	errRecreated   = errors.New("the source's topic was deleted and created again, so its records belong to another topic")
-	errSourceInUse = problem.Errorf("the clients use the source, or a switch is under way, so none of its records is late: "+
+	errSourceInUse = problem.Errorf("the clients use the source, or a switch is under way, so none of its records has diverged: "+
 		"%s shows where the clients are",
 		problem.Run("status"))
 	errNoResponse = errors.New("the source does not answer for the partition: run the command again when it has a leader there")

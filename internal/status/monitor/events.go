@@ -289,7 +289,7 @@ func (j *eventLog) observePartition(s *partitionMemo, p *ledger.Partition, now t
 		// The latest failback has truncated the offsets [From, End). The source has the offsets below Same, so some truncated records are
 		// missing on the source. Add an event unless the previous snapshot already showed this truncation.
 		if was.Cut == nil || *was.Cut != *c {
-			add(now, "cut", "Records that the source lacks were cut")
+			add(now, "cut", "Diverged records were hidden")
 		}
 	}
 	// a and b are the newest range of the log (span) in the previous and the current snapshot. Each is nil if the log had no span yet.
@@ -312,7 +312,7 @@ func (j *eventLog) observePartition(s *partitionMemo, p *ledger.Partition, now t
 		return
 	}
 	if r.CutAt > was.CutAt {
-		add(now, "cut", "The log was cut back to follow the source")
+		add(now, "cut", "The log was truncated to follow the source")
 	}
 	if n := was.Log.Chain.Newest(); n >= 0 && r.Log.Chain.Newest() > n {
 		add(now, "election", "Records of a new leader of the source arrived")

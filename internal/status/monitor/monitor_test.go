@@ -80,14 +80,14 @@ func TestEventsOfAPartition(t *testing.T) {
 	step(func(r *ledger.PartitionState) { r.Log.Start = 5 })
 	step(func(r *ledger.PartitionState) { r.Log.Chain[0].Epoch++ }, "Records of a new leader of the source arrived")
 	step(func(r *ledger.PartitionState) { r.Log.Spans[0].PEpoch++ }, "The destination elected a new leader")
-	step(func(r *ledger.PartitionState) { r.CutAt = r.StateEpoch }, "The log was cut back to follow the source")
+	step(func(r *ledger.PartitionState) { r.CutAt = r.StateEpoch }, "The log was truncated to follow the source")
 	step(func(r *ledger.PartitionState) { r.State = epoch.StateFailed }, "Mirroring failed")
 	step(func(r *ledger.PartitionState) { r.Retries++ })
 	step(func(r *ledger.PartitionState) { r.State, r.Left = epoch.StateStopped, &ledger.Left{At: time.Now()} }, "Failed over by ann@host")
 	step(func(r *ledger.PartitionState) {
 		r.State, r.Cut = epoch.StateMirroring, &ledger.Truncation{From: 3, End: 9}
 	},
-		"Mirroring began again after a failback by ann@host", "Records that the source lacks were cut")
+		"Mirroring began again after a failback by ann@host", "Diverged records were hidden")
 }
 
 func TestOnlyUnneededReportsAreDeleted(t *testing.T) {

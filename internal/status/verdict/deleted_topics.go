@@ -57,7 +57,7 @@ func NameTaken(topic string) Trouble {
 		Cause: "the source's topic is not the one that was failed over, and a failover would lose all its records",
 		Remedy: "To keep the destination's topic, list it in topics.exclude. " +
 			"To mirror the source's instead, delete the destination's with Kafka's tools, " +
-			"or cut its records with the command.",
+			"or hide its records with the command.",
 		Command: problem.Run("failback --topic", topic, "--discard-local"),
 	}
 }

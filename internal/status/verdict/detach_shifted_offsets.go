@@ -17,7 +17,7 @@ func (c *LedgerCounts) countShift(e PartitionFacts) {
 	}
 	t := Trouble{
 		Kind: KindShifted, Title: "with other offsets at the brokers",
-		Cause: "a batch was written twice, records were cut, or somebody wrote past Lockstep. " +
+		Cause: "a batch was written twice, the log was truncated, or somebody wrote past Lockstep. " +
 			"Clients of Lockstep see the right offsets, but after a detach an old offset would name another record",
 		Remedy:  "If offsets are stored outside of groups, copy these topics again before the failover.",
 		Command: c.Command("recopy", "--shifted"),

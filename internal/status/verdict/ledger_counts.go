@@ -224,7 +224,7 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 		t.Kind = KindFailed
 		t.Title = "with local records"
 		t.Cause = "they were written on the destination, and nothing says that the source has them"
-		t.Remedy = "Unless clients need them there, cut them. They can be exported afterwards."
+		t.Remedy = "Unless clients need them there, hide them. They can be exported afterwards."
 		t.Command = c.Command("failback", "--topic", e.Topic, "--discard-local")
 	case e.WritesBlocked && r.Error != "":
 		t.Title = "can't follow the other cluster"
@@ -232,10 +232,10 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 	case e.NeedsFailback:
 		t.Title = "STOPPED since the clients left"
 		t.Cause = "the destination was lost then, and may have records that the source lacks"
-		t.Remedy = "Append its late records at the other Lockstep, because a failback cuts them here. Then fail back."
+		t.Remedy = "Append its diverged records at the other Lockstep, because a failback hides them here. Then fail back."
 		t.Command = c.Command("failback", "--all")
 		if c.TwoSites {
-			t.Remedy = "A failback cuts those records, and they can be exported afterwards."
+			t.Remedy = "A failback hides those records, and they can be exported afterwards."
 		}
 	case e.FailsBackSoon:
 		t.Title = "about to follow the source"
@@ -247,7 +247,7 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 	case r.State == epoch.StateStopped:
 		t = Trouble{
 			Kind:    KindLate,
-			Title:   "with late records on the source",
+			Title:   "with diverged records on the source",
 			Cause:   "the failover left them behind, or somebody still writes to the source",
 			Remedy:  "Move any such producer to the destination. Then export or append the records.",
 			Command: c.Command("late list"),
@@ -278,7 +278,7 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 			c.fillStalledFor = new(e.StalledFor)
 		}
 	case len(e.WaitingFor) > 0:
-		t.Cause = fmt.Sprintf("they wait until instance %s has seen their cut", strings.Join(e.WaitingFor, ", "))
+		t.Cause = fmt.Sprintf("they wait until instance %s has seen their truncation", strings.Join(e.WaitingFor, ", "))
 		t.Remedy = "Start that instance, or forget it if it is gone for good."
 		t.Command = problem.Run("instances")
 	default:

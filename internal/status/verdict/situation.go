@@ -177,7 +177,7 @@ func (j *mirrorTotals) describeFailedOver(switchover problem.Command) {
 		next = Step{"If the clients will never go back, end the mirror:", problem.Run("delete --mirror", cmp.Or(c.WaveOf, c.Name))}
 	}
 	if c.diverged > 0 {
-		detail += "; the source has " + plural.Of(c.diverged, "late record")
+		detail += "; the source has " + plural.Of(c.diverged, "diverged record")
 		next = Step{"Look at those records:", c.Command("late list")}
 	}
 	if c.Front {
@@ -354,7 +354,7 @@ func (v *Verdict) correctState(s *SiteFacts, blocked bool) {
 		v.Command = nil
 	case s.Read && s.ToAwaitsFailback && v.State != SourceGone:
 		v.State = NotNow
-		v.advise("Let "+s.To+" follow again. This cuts what only "+s.To+" has, which can be exported afterwards:",
+		v.advise("Let "+s.To+" follow again. This hides what only "+s.To+" has, which can be exported afterwards:",
 			problem.Run("failback --all"))
 	case !s.Read && s.FromHasClients && s.FromReadable:
 		v.State = NotNow

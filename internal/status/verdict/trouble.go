@@ -203,7 +203,7 @@ func splitByKind(troubles []Trouble, kind string) (of, others []Trouble) {
 // store the list of commands.
 func restoredCommands(t Trouble) problem.Commands {
 	if AwaitsFailback(t) {
-		return problem.Commands{problem.Run("diverged export --all --output cut.jsonl")}.In(t.Remedy)
+		return problem.Commands{problem.Run("diverged export --all --output diverged.jsonl")}.In(t.Remedy)
 	}
 	return stored.Warning(t.Cause, t.Mirror, t.Kind)
 }

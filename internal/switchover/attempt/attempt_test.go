@@ -53,7 +53,7 @@ func TestW11ThereAndBackAtOnce(t *testing.T) {
 			require.Equal(t, 1+round, r.partition().Record.Left.Offset)
 			shown := r.partition().Record.Log.Shown(0)
 			require.GreaterOrEqual(t, shown, seen+epoch.BumpStep)
-			require.ErrorContains(t, r.verb(control.Failback), "would cut their records")
+			require.ErrorContains(t, r.verb(control.Failback), "would hide their records")
 
 			r.owner.switches(switchover.Request{Back: true}, switchover.Switched)
 			r.settled(epoch.SideSource)

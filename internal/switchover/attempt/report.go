@@ -97,7 +97,7 @@ func (s *switchLeader) lastReport(mirror string) switchover.Report {
 	r, _ := reportNote.Value(s.View, mirror) // without the stored report, the outcome is taken from the switch's state
 	fitting := problem.Commands{
 		s.checkCommand(mirror, sites.First), s.checkCommand(mirror, sites.Second), problem.Run("status"), problem.Run("late list"),
-		problem.Run("lift"), problem.Run("failback --all"), problem.Run("diverged export --all --output cut.jsonl"),
+		problem.Run("lift"), problem.Run("failback --all"), problem.Run("diverged export --all --output diverged.jsonl"),
 	}
 	// Searching this text for commands is safe, because it contains no name that a client has chosen.
 	r.Commands = fitting.In(r.Monitoring)

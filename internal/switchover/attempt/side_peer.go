@@ -129,7 +129,7 @@ func (o *peer) afterSwitchText(a *attempt) problem.Text {
 	case a.to.side == epoch.SideSource:
 		return o.singleLedger.afterSwitchText(a)
 	case a.req.Lost:
-		return problem.Say("When the source is back, start the Lockstep in front of it, which mirrors back and cuts what only the source has.")
+		return problem.Say("When the source is back, start the Lockstep in front of it, which mirrors back and hides what only the source has.")
 	}
 	return problem.Say("The Lockstep in front of the source refuses writes and mirrors back; %s says when it has caught up.",
 		o.s.checkCommand(a.m.Mirror, a.req.To.Other()))

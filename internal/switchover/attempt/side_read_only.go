@@ -117,7 +117,7 @@ func (s *switchLeader) unmirroredBackGates(ctx context.Context, r request, m *sw
 	}
 	gates := []switchover.Gate{{Name: switchBackGate, Level: switchover.OK, Text: "no mirror topic was written here"}}
 	if len(l.written) > 0 {
-		gates[0] = switchover.Warn(switchBackGate, "what was written to "+switchover.FirstFew(l.written)+" here will be cut",
+		gates[0] = switchover.Warn(switchBackGate, "what was written to "+switchover.FirstFew(l.written)+" here will be hidden",
 			problem.Say("%s writes it out afterwards", problem.Run("diverged export --topic", l.written[0])))
 	}
 	if len(l.unmirrored) > 0 {

@@ -79,11 +79,11 @@ func (o otherSite) gates(ctx context.Context, _ request, p *switchPlan) []switch
 func (o otherSite) lostGate(p *switchPlan, responds bool) switchover.Gate {
 	switch {
 	case !responds:
-		return lostSourceGate(problem.Say("when it is back, %s cuts them, and %s saves them",
+		return lostSourceGate(problem.Say("when it is back, %s hides them, and %s saves them",
 			problem.Run("failback --all"), problem.Run("diverged export --all")))
 	case o.s.fronts.Sites().Disputed:
 		return switchover.Warn("source", "records that only the source has stay there",
-			problem.Say("%s then cuts them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
+			problem.Say("%s then hides them, and %s saves them", problem.Run("failback --all"), problem.Run("diverged export --all")))
 	}
 	return reachableSourceGate(p.m.Mirror, o.s.computeSharedClaim(p.m).moves)
 }
@@ -290,6 +290,6 @@ func (o otherSite) afterSwitchText(a *attempt) problem.Text {
 	case a.fencedAt.IsZero():
 		return problem.Say("When the source is back, %s says how it follows again.", problem.Run("status"))
 	}
-	return problem.Say("When the source is back, %s lets it follow again. That cuts the records that only it has, and %s then saves them.",
-		problem.Run("failback --all"), problem.Run("diverged export --all --output cut.jsonl"))
+	return problem.Say("When the source is back, %s lets it follow again. That hides the records that only it has, and %s then saves them.",
+		problem.Run("failback --all"), problem.Run("diverged export --all --output diverged.jsonl"))
 }

@@ -125,7 +125,7 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 	got.Topics = l.written
 	got.Data = "No mirror topic was written here, so the source lacks nothing of them."
 	if len(l.written) > 0 {
-		got.Data = got.Commands.Sprintf("What was written to %s here is cut; %s shows it.",
+		got.Data = got.Commands.Sprintf("What was written to %s here is hidden; %s shows it.",
 			switchover.FirstFew(l.written), problem.Run("diverged list --topic", l.written[0]))
 		got.Warnings = append(got.Warnings,
 			"restart the consumers of these topics: their positions may lie in records that the source never had")

@@ -16,7 +16,7 @@ func (f *findings) warnOfShiftedOffsets(view *ledger.View, mirror string) {
 	}
 	if len(names) > 0 {
 		f.warn("after a detach an old offset would name another record in "+some("partition", names)+
-			", because of a repeated batch, a cut or a write past Lockstep",
+			", because of a repeated batch, a truncation or a write past Lockstep",
 			f.commands.Sprintf("if offsets are stored outside of groups, bring them back before the switch with %s",
 				problem.Run("recopy --mirror", mirror, "--shifted")))
 	}

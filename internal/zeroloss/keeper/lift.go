@@ -221,6 +221,6 @@ func (k *Keeper) destinationUnreachable() bool {
 // cluster.
 func FailoverWarning(w sites.Direction) string {
 	return "Cluster " + w.To +
-		" does not answer. If only the link is cut, somebody may have failed over to it, and a failback would then cut " +
+		" does not answer. If only the link is cut, somebody may have failed over to it, and a failback would then hide " +
 		"what clients write to " + w.From + " after a lift."
 }

@@ -428,7 +428,7 @@ func (p *aligning) truncateLog(
 		return err
 	}
 	if step.Live && truncation.End > truncation.Same { // The source also has the records below Same, and they will be mirrored again.
-		p.slog.Warn("records here that the source does not have are cut: lockstep diverged lists and exports them",
+		p.slog.Warn("records here that the source does not have are hidden: lockstep diverged lists and exports them",
 			"from", truncation.From, "end", truncation.End)
 	}
 

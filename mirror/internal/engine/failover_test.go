@@ -95,7 +95,7 @@ func TestE2E3Failback(t *testing.T) {
 		a.mirrors(b)
 		a.shows("0(0) 1(1) 2(2) 3(3)")
 		require.Contains(t, a.said.String(),
-			`msg="records here that the source does not have are cut: lockstep diverged lists and exports them"`)
+			`msg="records here that the source does not have are hidden: lockstep diverged lists and exports them"`)
 		require.Contains(t, a.said.String(), "from=2 end=3")
 		cut := func(s *site) *ledger.Truncation { return s.rec().Cut }
 		require.Equal(t, &ledger.Truncation{From: 2, End: 3}, cut(a))

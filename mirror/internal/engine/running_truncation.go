@@ -108,15 +108,15 @@ func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, ste
 	case epoch.TruncCut:
 		// The truncation removes no visible record, so it doesn't count as an unclean leader election. It can occur when compaction has
 		// removed all records of a leader epoch.
-		p.slog.Info("cut without a record that clients saw", "to", step.T, "position", t.Position)
+		p.slog.Info("truncated without a record that clients saw", "to", step.T, "position", t.Position)
 		return p.recoverIfPending(a, recoveryRequest{why: "source_cut", force: true, lowerStart: true, hasTruncation: true, truncateAt: step.T})
 	case epoch.TruncULE:
-		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are cut off here too",
+		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are hidden here too",
 			"from", step.T, "end", t.VEnd)
 		return p.recoverIfPending(a, recoveryRequest{why: "unclean_election", force: true, ule: true, lowerStart: true, hasTruncation: true, truncateAt: step.T})
 	case epoch.TruncShadow:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): "+
-			"they are cut off here too, and the compacted topic is rebuilt",
+			"they are hidden here too, and the compacted topic is rebuilt",
 			"from", step.T, "end", t.VEnd)
 		if p.rebuilding() {
 			// Only the replacement log starts over. finishRebuild checks the old log, which clients still read.

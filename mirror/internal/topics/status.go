@@ -52,7 +52,7 @@ func (s Status) Trouble(apart bool) verdict.Trouble {
 	t.Named = stored.Topic(s.Text, s.Mirror, s.Topic, s.State, s.Reason)
 	if s.Reason == needsFailback {
 		t.Cause = "the clients left this cluster in a failover, so these topics may have records that the source lacks"
-		t.Advise("A failback cuts such records, and %s then saves them.", problem.Run("diverged export --all --output cut.jsonl"))
+		t.Advise("A failback hides such records, and %s then saves them.", problem.Run("diverged export --all --output diverged.jsonl"))
 		t.Command = problem.Run("failback --all")
 		if apart {
 			t.Command = problem.Run("failback --all --mirror", s.Mirror)

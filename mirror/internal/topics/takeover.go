@@ -124,7 +124,7 @@ func (s *Syncer) checkLocalRecords(
 		if !dropped[p] && !s.mayTruncate(now, name, p) {
 			// The truncation could hide records that exist nowhere else, so it waits for an operator's failback (W25).
 			return refuse(needsFailback,
-				"the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s cuts them, and lets it follow",
+				"the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s hides them, and lets it follow",
 				name, problem.Run("failback --all"))
 		}
 		t.takenOver[p] = true

@@ -62,7 +62,7 @@ func (h *Handlers) refuseConfig(topic, name, value string, lowers bool) (code in
 	if compacts && h.view.HasTopic(topic) && h.hiddenFollowsVisible(topic) {
 		// The log cleaner would keep a mirror topic's hidden record as the newest of its key, so clients would lose that key.
 		return kerr.PolicyViolation.Code,
-			problem.Say("topic %s has hidden records between its others, such as those that a failback has cut, "+
+			problem.Say("topic %s has hidden records between its others, such as those that had diverged at a failback, "+
 				"and compaction would keep the wrong ones: "+
 				"%s removes them", topic, problem.Run("detach --topic", topic, "--rewrite")).Words
 	}

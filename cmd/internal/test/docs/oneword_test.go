@@ -5,6 +5,7 @@ import (
 	"go/token"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -18,6 +19,10 @@ var (
 		`|\b(?i:an?|the|each|every|its|this|last|planned|pending|forced) stops?\b` +
 		`|\b[Ss]top(?:s|ped|ping)? (?:(?:an?|the|all|each) )?(?:topic|partition|mirror)s?\b` +
 		`|\b(?:topic|partition|mirror)s? (?:is|are|was|were|(?:has|have) been) stopped\b`)
+	// formerRecordsRE matches other words for diverged records, and "cut" for hiding them. A link may still be cut.
+	formerRecordsRE = regexp.MustCompile(`(?i)\b(?:late|cut|direct) (?:record|offset)s?\b|\bstrays?\b|\b(?:late|cut)\.jsonl` +
+		`|\b(?:records?|offsets?|that|what|nothing) (?:is|are|was|were|(?:will|would) be) cut(?:[^ ]|$| [^o])` +
+		`|\b(?:failback(?: here| then)?|Lockstep|It|That|This) (?:has |would )?cuts?\b`)
 	// formerNamesRE matches the places that have to say what a key or a command was called.
 	formerNamesRE = regexp.MustCompile("Other names: .*|(?m)^\\| name \\| former name \\|\n(?:\\|.*\n)+")
 )
@@ -37,8 +42,23 @@ func TestFormerWordsAreRecognised(t *testing.T) {
 	}
 }
 
-// Users read "failover" and "switch": in their pages, which include every command's help, in what is deployed, on the
-// status page, and in each sentence of the product.
+func TestFormerWordsForRecordsAreRecognised(t *testing.T) {
+	for text, want := range map[string]string{
+		"Count the late records":       "late records",
+		"Collect stray records":        "stray",
+		"--output cut.jsonl":           "cut.jsonl",
+		"the records that were cut.":   "that were cut.",
+		"A failback here cuts nothing": "failback here cuts",
+		"clients that were cut off":    "",
+		"while the link is cut":        "",
+		"lockstep late list":           "",
+	} {
+		require.Equal(t, want, formerRecordsRE.FindString(text), text)
+	}
+}
+
+// Users read "failover", "switch" and "diverged records": in their pages, which include every command's help, in what is deployed,
+// on the status page, and in each sentence of the product.
 func TestOneWordForEach(t *testing.T) {
 	for name, text := range sources(t) {
 		switch {
@@ -52,8 +72,13 @@ func TestOneWordForEach(t *testing.T) {
 		}
 		for line := range strings.Lines(formerNamesRE.ReplaceAllString(text, "")) {
 			// Expressions are slow under the race detector.
-			if lower := strings.ToLower(line); !strings.Contains(lower, "stop") && !strings.Contains(lower, "cut") {
+			lower := strings.ToLower(line)
+			inLine := func(word string) bool { return strings.Contains(lower, word) }
+			if !slices.ContainsFunc([]string{"stop", "cut", "late ", "late.", "stray", "direct "}, inLine) {
 				continue
+			}
+			if found := formerRecordsRE.FindString(line); found != "" {
+				t.Errorf("%s has %q, where users read that diverged records are hidden: %s", name, found, line)
 			}
 			if found := formerWordRE.FindString(line); found != "" {
 				t.Errorf("%s has %q, where users read failover or switch: %s", name, found, line)
@@ -73,4 +98,21 @@ func sentences(source string) string {
 		}
 	}
 	return b.String()
+}
+
+// A newcomer's first hour needs at most 12 of Lockstep's own terms. The guides leave room for two that only their commands print.
+func TestGuidesNeedFewTerms(t *testing.T) {
+	// The expression leaves out the states, which are in upper case, and the usual words "source, destination".
+	rows := regexp.MustCompile(`(?m)^\| ([a-z ]+) \| [A-Z]`).FindAllStringSubmatch(page(t, "docs/reference/terms.md"), -1)
+	for _, guide := range []string{"docs/standby.md", "docs/migration.md"} {
+		text := linkRE.ReplaceAllString(page(t, guide), "]")
+		var used []string
+		for _, row := range rows {
+			if regexp.MustCompile(`(?i)\b` + row[1] + `(?:s|es|p?ed|p?ing)?\b`).MatchString(text) {
+				used = append(used, row[1])
+			}
+		}
+		require.Contains(t, used, "switch", guide)
+		require.LessOrEqual(t, len(used), 10, "%s uses these terms: %v", guide, used)
+	}
 }

@@ -83,7 +83,7 @@ func TestWhatPeopleDoBesideTheVerbs(t *testing.T) {
 
 	s.send(groupClient(t, s.dst.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner())), "s-direct", 0, "direct", 2)
 	judged("^Not ready to fail over: 1 partition written to past the proxy.*lockstep diverged list --topic s-direct")
-	comesTo("2 │ direct", "diverged", "list", "--topic", "s-direct")
+	comesTo("2 │ past the proxy", "diverged", "list", "--topic", "s-direct")
 
 	s.WaitSwitchable(s.ctx)
 	made := makeTopics(s.ctx, t, s.Front())

@@ -181,7 +181,7 @@ func TestDrill(t *testing.T) {
 	require.Len(t, said, 11)
 	require.Equal(t, "losing the source now would cost at most 7 records (7 in or after open transactions); 1 group would read nothing again", said["measure"])
 	require.Equal(t, "both sides agree on the newest 45 records", said["compare"])
-	require.Contains(t, said["fail back"], "cut the 5 records written here")
+	require.Contains(t, said["fail back"], "hid the 5 records written here")
 	s.undone("passed for 2 topics")
 	require.NoError(t, txn.EndTransaction(ctx, kgo.TryAbort))
 

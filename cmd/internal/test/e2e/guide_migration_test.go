@@ -54,8 +54,8 @@ func TestMigrationRunbook(t *testing.T) {
 	put(c.ctx, t, old.Bootstrap(), "audit", end(c.ctx, t, old.Bootstrap(), "audit"), "forgotten")
 	l1.say(line("lockstep status"), "written to past the proxy")
 	l1.once(line("lockstep diverged list"), "audit")
-	l1.once(line("lockstep diverged export --all --output stray.jsonl"), "^Exported 1 record ")
-	l1.once(line("lockstep diverged import --all --input stray.jsonl"), `Imported 1 record\.`)
+	l1.once(line("lockstep diverged export --all --output diverged.jsonl"), "^Exported 1 record ")
+	l1.once(line("lockstep diverged import --all --input diverged.jsonl"), `Imported 1 record\.`)
 	require.Contains(t, log(c.ctx, t, c.address(), "audit"), "forgotten")
 
 	leaveLockstep(c, g, w, line)

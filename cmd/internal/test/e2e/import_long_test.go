@@ -59,7 +59,7 @@ func TestDivergedImport(t *testing.T) {
 	until(ctx, t, "the rebuild, which drops the span of the cut records", func() bool {
 		return strings.Contains(a.Log(), "clients read the new copy")
 	})
-	file := filepath.Join(t.TempDir(), "cut.jsonl")
+	file := filepath.Join(t.TempDir(), "diverged.jsonl")
 	require.NoError(t, a.VerbCmd(ctx, "diverged", "export", "--all", "--output", file).Run())
 	args := func(more ...string) []string { return append([]string{"diverged", "import", "--input", file}, more...) }
 	imports := func(at *e2e.Side, more ...string) (n diverged.Imported) {

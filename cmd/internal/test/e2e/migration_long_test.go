@@ -46,7 +46,7 @@ func TestMigrationInOneDirection(t *testing.T) {
 }
 
 func newMigration(t *testing.T) *migration {
-	m := &migration{guide: &guide{t: t}, export: filepath.Join(t.TempDir(), "late.jsonl")}
+	m := &migration{guide: &guide{t: t}, export: filepath.Join(t.TempDir(), "diverged.jsonl")}
 	side := func(name string) *e2e.Side {
 		return e2e.NewSide(t, &binary, e2e.BareSource, name, testkafka.Start(t, testkafka.Options{Name: name, Props: map[string]string{
 			"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users": "User:ANONYMOUS",
@@ -62,7 +62,7 @@ func newMigration(t *testing.T) *migration {
 // try runs a command with this test's addresses.
 func (m *migration) try(command string) (out string, code int) {
 	m.t.Helper()
-	args := strings.Fields(strings.NewReplacer("late.jsonl", m.export, "old.example:9192", m.old.Bootstrap()).Replace(command))
+	args := strings.Fields(strings.NewReplacer("diverged.jsonl", m.export, "old.example:9192", m.old.Bootstrap()).Replace(command))
 	switch args[0] {
 	case "serve":
 		m.new.Up()
@@ -182,12 +182,12 @@ func (m *migration) switchAndTakeBack() {
 
 func (m *migration) collectLateRecords() {
 	put(m.ctx, m.t, m.old.Cluster.Bootstrap(), "orders", m.next-1, "forgotten")
-	until(m.ctx, m.t, "a count of late records", func() bool {
+	until(m.ctx, m.t, "a count of diverged records", func() bool {
 		_, metrics, _ := m.new.Get(m.ctx, "/metrics")
 		return regexp.MustCompile(`(?m)^lockstep_mirror_late_records\{.*\} 1$`).MatchString(metrics)
 	})
 	m.run("late list", "The source has 1 ")
-	m.run("late export --all --output late.jsonl", "")
+	m.run("late export --all --output diverged.jsonl", "")
 	saved, err := os.ReadFile(m.export)
 	require.NoError(m.t, err)
 	require.Equal(m.t, 1, strings.Count(string(saved), `"orders"`))

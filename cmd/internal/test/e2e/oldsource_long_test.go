@@ -135,7 +135,7 @@ func TestOldSourceUncleanElection(t *testing.T) {
 			}
 			l.WaitCaughtUp(ctx, uleTopic, 1)
 			require.Len(t, l.CompareRaw(ctx, uleTopic, 0), 10)
-			require.Equal(t, 1, strings.Count(l.Log(), "they are cut off here too"))
+			require.Equal(t, 1, strings.Count(l.Log(), "they are hidden here too"))
 			left := stop(ctx, t, l, uleTopic)
 			require.EqualValues(t, 10, left.LMO)
 		})
@@ -190,5 +190,5 @@ func TestOldSourceUpgraded(t *testing.T) {
 	for p := range int32(incidentPartitions) {
 		l.CompareRaw(ctx, incidentTopic, p)
 	}
-	require.NotContains(t, l.Log(), "they are cut off here too", "no election was unclean")
+	require.NotContains(t, l.Log(), "they are hidden here too", "no election was unclean")
 }

@@ -136,7 +136,7 @@ func TestPrometheus(t *testing.T) {
 	s.FailOver(s.ctx, e2e.Standby)
 	s.send(source, forgotten, 0, "late", 3)
 	s.fire("LateWrites: " + forgotten)
-	until(s.ctx, t, "the late records on the dashboard", func() bool { return slices.Contains(s.prom.Dashboard()[late], "3") })
+	until(s.ctx, t, "the diverged records on the dashboard", func() bool { return slices.Contains(s.prom.Dashboard()[late], "3") })
 
 	s.Kill9()
 	s.fire("Down", "InstanceDown")

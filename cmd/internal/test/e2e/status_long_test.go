@@ -302,6 +302,6 @@ func TestTroublesThatEndInAFailover(t *testing.T) {
 
 	require.NoError(t, src.Continue(1))
 	s.write("t-one", 1, 7)
-	s.named("1 partition with late records", "wrote them afterwards")
+	s.named("1 partition with diverged records", "wrote them afterwards")
 	s.checks(l, 4, "^Failed over to standby.* primary is back with records that standby lacks")
 }

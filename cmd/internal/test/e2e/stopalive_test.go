@@ -147,7 +147,7 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 
 	s.waitGauge("late_records", topic, n)
 	all, _ = s.says("describe", "--topic", topic)
-	require.Contains(t, all, fmt.Sprintf("the source has %d late offsets", n))
+	require.Contains(t, all, fmt.Sprintf("the source has %d diverged offsets", n))
 	require.Regexp(t, "`lockstep late list --topic s-writer --config /\\S*lockstep.yaml`", all)
 	require.Regexp(t, `the source has records that the destination lacks.*topic=s-writer`, s.Log())
 	all, _ = s.says("late", "--topic", topic)
@@ -198,7 +198,7 @@ func stopNow(t *testing.T, s stopSite) {
 	}
 	require.Equal(t, []string{"102 new0", "103 new1"}, got)
 	_, last = s.says("diverged", "--topic", topic)
-	require.Equal(t, "No cut has left records behind.", last)
+	require.Equal(t, "Lockstep hides no diverged records.", last)
 
 	// What was counted for one stop says nothing about the next.
 	s.says("failback", "--topic", topic)

@@ -156,10 +156,10 @@ func (d *twoParts) failOver() {
 func (d *twoParts) comeBack(lost string) {
 	d.say(d.standby, "switch --mirror dc1 --check --back", "^Ready to switch: yes")
 	require.NotContains(d.t, log(d.ctx, d.t, d.front, "audit"), lost)
-	d.once(d.primary, "diverged export --all --output cut.jsonl", "Exported")
-	require.NoError(d.t, os.Rename(filepath.Join(d.primary.dir, "cut.jsonl"), filepath.Join(d.standby.dir, "cut.jsonl")))
-	d.once(d.standby, "diverged import --all --input cut.jsonl", `Imported 1 record\.`)
-	d.once(d.standby, "diverged import --all --input cut.jsonl", `Imported 0 records\.`)
+	d.once(d.primary, "diverged export --all --output diverged.jsonl", "Exported")
+	require.NoError(d.t, os.Rename(filepath.Join(d.primary.dir, "diverged.jsonl"), filepath.Join(d.standby.dir, "diverged.jsonl")))
+	d.once(d.standby, "diverged import --all --input diverged.jsonl", `Imported 1 record\.`)
+	d.once(d.standby, "diverged import --all --input diverged.jsonl", `Imported 0 records\.`)
 	d.switchBack()
 	require.Equal(d.t, 1, strings.Count(log(d.ctx, d.t, d.front, "audit"), lost))
 }

@@ -130,7 +130,7 @@ func TestW30AForgottenWriterOnKafka(t *testing.T) {
 		s.WaitState(ctx, "a", 2, "MIRRORING")
 		require.Contains(t, s.comesTo(ctx, "switch --mirror a --force --max-pause 60s"), "Nothing is missing")
 		grows("the front refuses them", func() int { return c.Refused("forgotten") })
-		require.Contains(t, s.comesTo(ctx, "late list --mirror a"), "no late records")
+		require.Contains(t, s.comesTo(ctx, "late list --mirror a"), "no diverged records")
 		s.comesTo(ctx, "switch --mirror a --back --force --max-pause 60s")
 	}
 	require.NoError(t, c.Audit(ctx, s.way(s.plain())...))

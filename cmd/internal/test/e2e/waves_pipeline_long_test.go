@@ -68,7 +68,7 @@ func TestW31APipelineMovesInWavesOnKafka(t *testing.T) {
 			move()
 			s.comesTo(ctx, "set --mirror dc1 --max-bytes-per-second 0")
 		})
-		require.Contains(t, s.comesTo(ctx, "late list --all"), "no late records")
+		require.Contains(t, s.comesTo(ctx, "late list --all"), "no diverged records")
 	})
 	t.Run("protected at two sites", func(t *testing.T) {
 		ctx := withTimeout(t, 8*time.Minute)

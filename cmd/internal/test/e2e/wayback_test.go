@@ -77,7 +77,7 @@ func TestWayBackAfterAnOutage(t *testing.T) {
 
 	out, code = a.CLI(ctx, "start", "--mirror", "dc1", "--all")
 	require.Zero(t, code)
-	require.Contains(t, out, "1 offset that the source does not have was cut")
+	require.Contains(t, out, "1 offset that the source does not have was hidden")
 	b.Switch(ctx, "--back")
 	require.Len(t, b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), old, 0), 2)
 	require.Len(t, b.RequireSame(ctx, b.Bootstrap(), a.Bootstrap(), fresh, 0), 1)

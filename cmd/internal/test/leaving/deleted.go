@@ -88,7 +88,7 @@ func FillerIsBack(t testing.TB, on Env) {
 	s.l.Launch()
 	s.l.WaitState(ctx, topic, 1, "MIRRORING")
 	said, _ := s.l.CLI(ctx, "diverged", "list")
-	require.Contains(t, said, "No cut has left records behind")
+	require.Contains(t, said, "Lockstep hides no diverged records")
 	s.l.Verb(ctx, nil, "stop", "--topic", topic)
 	require.Len(t, s.dump(ctx, s.broker, topic), start+2)
 

@@ -227,7 +227,7 @@ func (r *run) appendLate(ctx context.Context) error {
 		return err
 	}
 	if out := r.operate(ctx, at, "lockstep late append --all"); out.code != 0 {
-		return plot.Faultf("late records can't be appended", "%v", out)
+		return plot.Faultf("diverged records can't be appended", "%v", out)
 	}
 	return nil
 }
@@ -264,7 +264,7 @@ func (r *run) restoreDiverged(ctx context.Context) error {
 			return err
 		}
 		if out := r.operate(ctx, r.new.instances[0], "lockstep diverged import --all --input "+file); out.code != 0 {
-			return plot.Final(plot.Faultf("cut records can't be imported", "%v", out))
+			return plot.Final(plot.Faultf("diverged records can't be imported", "%v", out))
 		}
 		return nil
 	}

@@ -120,7 +120,7 @@ func TestAFailbackAsksBeforeItCuts(t *testing.T) {
 	o.act("stop", "clients may then write here", "Done: 25 of 25")
 	o.Shows("[data-action]", "^Fail back…$")
 	o.Click("[data-action=start]")
-	o.Shows("dialog", "A failback here cuts nothing")
+	o.Shows("dialog", "A failback here hides nothing")
 
 	// A client writes while the operator thinks.
 	client, err := kgo.NewClient(kgo.SeedBrokers(s.proxy), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.DisableIdempotentWrite())
@@ -128,12 +128,12 @@ func TestAFailbackAsksBeforeItCuts(t *testing.T) {
 	defer client.Close()
 	require.NoError(t, client.ProduceSync(t.Context(), &kgo.Record{Topic: s.topics[0], Partition: 3}, &kgo.Record{Topic: s.topics[0], Partition: 3}).FirstErr())
 	o.Click("[data-confirm]")
-	o.Shows("dialog", "(?s)cuts 2 offsets that the source does not have.*shop00.orders-3: 2.*run this there:.*lockstep failover --mirror dc1 --all")
-	o.Shows("[data-confirm]", "^Cut 2 offsets and fail back$")
+	o.Shows("dialog", "(?s)hides 2 offsets that the source does not have.*shop00.orders-3: 2.*run this there:.*lockstep failover --mirror dc1 --all")
+	o.Shows("[data-confirm]", "^Hide 2 offsets and fail back$")
 	o.Shows("#verdict h1", "^Failed over")
 	o.picture("failback", false)
 	o.Click("[data-confirm]")
-	o.Shows("dialog", "(?s)Done: 25 of 25.*has cut 2 offsets")
+	o.Shows("dialog", "(?s)Done: 25 of 25.*has hidden 2 offsets")
 }
 
 func TestADeadSourceIsNotGreenAndEachButtonWorks(t *testing.T) {

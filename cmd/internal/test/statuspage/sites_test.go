@@ -200,12 +200,12 @@ func TestTwoSitesAreShownByName(t *testing.T) {
 	o.saysNoRole()
 	o.PictureDownTo(o.pictureFile("disputed"), ".flow")
 	require.Contains(t, o.actByName("[data-action=keep][data-to=standby]",
-		"What only cluster primary has.*failback --all. then cuts them", "switch --to standby --lost"), "Done")
+		"What only cluster primary has.*failback --all. then hides them", "switch --to standby --lost"), "Done")
 
 	o.Shows(roles, "^Has no clients\nprimary\nWaits for a failback\nHas the clients\nstandby$")
 	o.Await(metrics, `lockstep_mirror_late_records{mirror="dc1",partition="0",topic="orders"} 2\n`)
 	o.Shows(buttons, "^Bring primary in step…$")
-	require.Contains(t, o.actByName("[data-action=start]", "Cut 2 offsets on primary", "failback --mirror dc1 --all"), "Done")
+	require.Contains(t, o.actByName("[data-action=start]", "Hide 2 offsets on primary", "failback --mirror dc1 --all"), "Done")
 	o.Shows(".verdict.good h1", "^Moved to standby: a failover now loses")
 	o.Shows(".flow.back [data-cluster] .role", "^Holds the copy\nHas the clients$")
 

@@ -86,7 +86,7 @@ func (r *run) checkLateExport(ctx context.Context) error {
 	for topic, values := range r.divergedValues {
 		for _, v := range values {
 			if !strings.Contains(string(exported), base64.StdEncoding.EncodeToString([]byte(v))) && !strings.Contains(string(exported), `"`+v+`"`) {
-				return plot.Faultf("a late record is not found", "the export lacks %s of topic %s:\n%v", v, topic, out)
+				return plot.Faultf("a diverged record is not found", "the export lacks %s of topic %s:\n%v", v, topic, out)
 			}
 		}
 	}

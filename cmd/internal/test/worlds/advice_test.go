@@ -75,10 +75,10 @@ func TestTheAdviceOfADisasterWorks(t *testing.T) {
 					require.Contains(s, said, "lockstep failback", line)
 					require.NotContains(s, said, "add --force", line)
 				}
-				s.obeys(left, "diverged export --all --output cut.jsonl", "failback --all")
+				s.obeys(left, "diverged export --all --output diverged.jsonl", "failback --all")
 				require.NotContains(s, s.run(left, "diverged list"), "failback")
 				require.Contains(s, s.obeys(left, "diverged list", "diverged export"), "Exported 1 record")
-				require.Contains(s, s.run(left, "diverged import --all --skip-transactions --input cut.jsonl"), "Imported 1 record")
+				require.Contains(s, s.run(left, "diverged import --all --skip-transactions --input diverged.jsonl"), "Imported 1 record")
 				s.awaitCheck(left, lost)
 				require.Contains(s, s.obeys(left, "status --wide", "switch --to "+lost), "Switched")
 				require.Equal(s, s.written, s.read(lost))

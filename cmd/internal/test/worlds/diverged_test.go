@@ -48,12 +48,12 @@ func TestDivergedNamesWhatNoMirrorHasCompared(t *testing.T) {
 					said, code := s.try(standby, line)
 					require.Equal(s, 1, code, said)
 					require.Contains(s, said, "partition t-0 can't be judged")
-					require.NotContains(s, said, "No cut")
+					require.NotContains(s, said, "hides no diverged")
 				}
 				s.start(primary)
 				s.awaitCheck(standby, primary)
 				s.stray("past the front")
-				require.Contains(s, s.run(standby, "diverged export --all --output stray.jsonl"), "Exported 1 record")
+				require.Contains(s, s.run(standby, "diverged export --all --output diverged.jsonl"), "Exported 1 record")
 			})
 		})
 	}

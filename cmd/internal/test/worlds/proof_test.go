@@ -275,7 +275,7 @@ func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 				"Nothing is missing")
 		}, "billing-a", "stay")
 	})
-	t.Run("late records", func(t *testing.T) {
+	t.Run("diverged records", func(t *testing.T) {
 		onTopics(t, world.Alone, keys, func(s *estate.Deployment) {
 			s.Switch("billing")
 			write(s, "billing-a")

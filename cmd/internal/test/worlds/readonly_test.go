@@ -71,7 +71,7 @@ func TestAReadOnlyClusterThereAndBack(t *testing.T) {
 		s.write(cl, "only on the second cluster")
 		s.inNames("status --wide", "^Failed over")
 		s.inNames("failback --all", "failback is refused(?s:.*)lockstep switch --to primary")
-		s.inNames("late list", "no late record")
+		s.inNames("late list", "no diverged record")
 		s.inNames("switch --to primary --check", "^Ready to switch: no, because .*was written")
 		s.inNames("switch --to primary --discard-local", "^Switched: the clients of dc1 are on primary")
 		require.Equal(s, kept, s.read(standby))

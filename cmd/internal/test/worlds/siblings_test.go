@@ -110,7 +110,7 @@ func TestW30AForgottenWriterThroughSwitches(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			s.Expect("switch --mirror a --force --max-pause 20s", 0, "Switched.*Nothing is missing")
 			time.Sleep(time.Second)
-			s.Expect("late list --mirror a", 0, "no late records")
+			s.Expect("late list --mirror a", 0, "no diverged records")
 			s.Expect("switch --mirror a --force --back", 0, "Switched")
 		}
 		s.Audit(c)

@@ -382,8 +382,8 @@ func TestW25ACutLink(t *testing.T) {
 		require.Contains(s, s.run(primary, "late list"), "Cluster primary has 1 record that")
 
 		s.run(standby, "failback --all")
-		require.Contains(s, s.run(standby, "diverged export --all --output cut.jsonl"), "Exported 1 record")
-		require.Contains(s, s.run(standby, "diverged import --all --input cut.jsonl"), "Imported 1 record")
+		require.Contains(s, s.run(standby, "diverged export --all --output diverged.jsonl"), "Exported 1 record")
+		require.Contains(s, s.run(standby, "diverged import --all --input diverged.jsonl"), "Imported 1 record")
 		s.switchTo(standby, primary)
 		require.Equal(s, append(kept, "moved", "stranded"), s.read(primary))
 		require.Contains(s, s.run(standby, "diverged list --cluster primary"), "1 diverged record")

@@ -112,7 +112,7 @@ func TestVerbsOutlastASlowLink(t *testing.T) {
 		s.put(cl, 20, 10_000)
 		s.Expect("late append --all", 0, "20 ")
 		s.Expect("failback --topic far --discard-local", 0, "")
-		s.Expect("diverged export --all --output cut.jsonl", 0, "Exported 20 records")
+		s.Expect("diverged export --all --output diverged.jsonl", 0, "Exported 20 records")
 		s.Switch("dc1")
 		s.Expect("detach --topic far --rewrite --discard-hidden", 0, "(?i)detached")
 	})

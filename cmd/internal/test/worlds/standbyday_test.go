@@ -25,7 +25,7 @@ func (s *twoSites) bringPrimaryBack() {
 	s.clusters[primary].Up()
 	s.link(false)
 	s.start(primary)
-	s.tells("status", 0, "late records(?s:.*)lockstep failback --all")
+	s.tells("status", 0, "diverged records(?s:.*)lockstep failback --all")
 }
 
 func TestAFailbackSaysThatThePrimaryIsStillDown(t *testing.T) {
@@ -47,7 +47,7 @@ func TestNothingAsksForAFailbackThatIsDone(t *testing.T) {
 			s.run(standby, "failback --all"))
 		for range 50 {
 			for _, site := range []string{standby, primary} {
-				require.NotRegexp(s, "failback|late records|serious", s.run(site, "status"), site)
+				require.NotRegexp(s, "failback|diverged records|serious", s.run(site, "status"), site)
 			}
 			time.Sleep(150 * time.Millisecond)
 		}

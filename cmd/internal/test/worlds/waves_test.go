@@ -74,7 +74,7 @@ func TestAPipelineMovesInThreeWaves(t *testing.T) {
 				s.Switch("dc1")
 				time.Sleep(5 * time.Second)
 				s.Audit(c)
-				s.Expect("late list --all", 0, "no late records")
+				s.Expect("late list --all", 0, "no diverged records")
 			})
 		})
 	}

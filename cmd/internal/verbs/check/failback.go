@@ -94,7 +94,7 @@ func (k *checker) checkNonEmptyTopics(
 		k.add(OK, m.Name, "destination topics", what, shared)
 		return
 	}
-	k.add(Warn, m.Name, "destination topics", what+". That cuts %s that only this side has; lockstep diverged can still export them",
+	k.add(Warn, m.Name, "destination topics", what+". That hides %s that only this side has; lockstep diverged can still export them",
 		shared, plural.Of(toTruncate, "offset"))
 }
 

@@ -87,7 +87,7 @@ func (k *checker) checkPolicies(
 	}
 	slices.Sort(compacted)
 	if len(compacted) > 0 && trial.Refused(k.cleanerRefusal) {
-		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a cut while they are mirrored, "+
+		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a truncation while they are mirrored, "+
 			"because the brokers don't let their cleaner be switched off. A failover still works: %v", compacted, k.cleanerRefusal)
 	}
 }

@@ -110,7 +110,7 @@ func (c *cluster) explainOutOfRange(ctx context.Context, at partkey.Key, from in
 	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: the log ends at %d now: it was cut while it was read; run it again", kerr.OffsetOutOfRange, end)
+	return fmt.Errorf("%w: the log ends at %d now: it was truncated while it was read; run it again", kerr.OffsetOutOfRange, end)
 }
 
 func (c *cluster) offset(ctx context.Context, at partkey.Key, m logread.OffsetSpec) (int64, error) {

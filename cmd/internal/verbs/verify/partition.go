@@ -101,7 +101,7 @@ func (p *partitionJob) findDifference(ctx context.Context) (*Difference, error) 
 			return nil, err
 		}
 		if !same {
-			p.addNote("a log was cut or replaced since the earlier run: compared from the start")
+			p.addNote("a log was truncated or replaced since the earlier run: compared from the start")
 			p.resume = nil
 			r.Resumed = false
 			p.setRange()

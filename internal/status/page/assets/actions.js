@@ -31,14 +31,14 @@ function stopReport(result) {
 
 const offsetsOf = (cuts) => cuts.reduce((sum, n) => sum + Math.max(n, 0), 0);
 
-// A failback that would cut names the largest cuts. Except at two sites, its last effect is the command that was probably meant.
+// A failback that would hide records names the partitions with the most. Except at two sites, its last effect is the command that was probably meant.
 function cutPreview(p, way) {
   const largest = [...p.cuts].sort((a, b) => b.offsets - a.offsets).slice(0, 3);
   const known = p.cuts.every((c) => c.offsets >= 0);
   const [amount, ...rest] = p.elsewhere ? p.effects.slice(0, -1) : p.effects;
   return {
     allowed: true,
-    danger: `Cut ${known ? plural(offsetsOf(p.cuts.map((c) => c.offsets)), 'offset') : 'records'} ${way ? `on ${way.to}` : 'and fail back'}`,
+    danger: `Hide ${known ? plural(offsetsOf(p.cuts.map((c) => c.offsets)), 'offset') : 'records'} ${way ? `on ${way.to}` : 'and fail back'}`,
     command: way ? p.command : p.elsewhere,
     body: [h('h3', amount), h('p.note', examples(largest.map((c) => `${c.topic}-${c.partition}: ${count(c.offsets)}`), p.cuts.length)), paragraphs(rest)],
   };
@@ -46,7 +46,7 @@ function cutPreview(p, way) {
 
 function cutReport(result) {
   const offsets = offsetsOf(result.partitions.map((p) => (p.cut ? p.cut.end - p.cut.from : 0)));
-  return offsets > 0 && paragraphs(`The failback has cut ${plural(offsets, 'offset')}. Until retention removes them, lockstep diverged can export their records.`);
+  return offsets > 0 && paragraphs(`The failback has hidden ${plural(offsets, 'offset')}. Until retention removes them, lockstep diverged can export their records.`);
 }
 
 // Clients don't read the copy at two sites, and "here" is either of them.
@@ -149,7 +149,7 @@ onClick('action', async ({ action, mirror, from, to }) => {
 onClick('confirm', async () => {
   const dialog = open;
   if (dialog.action === actions.start && !dialog.danger) {
-    // Clients may have written since the preview said that nothing would be cut.
+    // Clients may have written since the preview said that nothing would be hidden.
     update(dialog, { allowed: false });
     const now = await preview(dialog);
     if (now.danger || !now.allowed) return update(dialog, now);
