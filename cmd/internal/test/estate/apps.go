@@ -1,7 +1,7 @@
 // Package estate runs applications that read and write each other's topics, while Lockstep moves them to another cluster in waves. It then
 // compares the records that were acknowledged and consumed with the records in the topics.
 //
-// apps.go has the applications, which work on any cluster. site.go sets up Lockstep and two clusters on a simulated network (package
+// apps.go has the applications, which work on any cluster. deployment.go sets up Lockstep and two clusters on a simulated network (package
 // world).
 package estate
 
