@@ -12,11 +12,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/entities"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/failover"
@@ -101,7 +101,7 @@ type clientConfigSync struct {
 	name lossnote.Kind
 	kind func() *entities.Kind // called once for each sync
 	s    *runningMirror
-	turn *turn.Lock // a lock that the mirror shares with its waves
+	turn *ctxsync.Lock // a lock that the mirror shares with its waves
 }
 
 func (s *runningMirror) newClientConfigSyncs() (all []failover.EntitySyncer) {

@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
@@ -275,12 +275,12 @@ type compactedLookup func(topic string) (bool, error)
 // newCompactedLookup returns a lookup that requests each topic's configs only once.
 func (m *Manager) newCompactedLookup(ctx context.Context) compactedLookup {
 	var mu sync.Mutex
-	lookups := map[string]*turn.Once[bool]{}
+	lookups := map[string]*ctxsync.Once[bool]{}
 	return func(topic string) (bool, error) {
 		mu.Lock()
 		lookup := lookups[topic]
 		if lookup == nil {
-			lookup = new(turn.Once[bool])
+			lookup = new(ctxsync.Once[bool])
 			lookups[topic] = lookup
 		}
 		mu.Unlock()

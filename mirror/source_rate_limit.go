@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ratelimit/ratenote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // shareEvery is how often a mirror's rate limit is divided among the instances, and so how soon a new limit takes effect.
@@ -55,7 +55,7 @@ func (s *runningMirror) separateWorkers(limited bool) {
 // shareLimit keeps the engine at this instance's share of the mirror's limit in bytes per second, until ctx ends.
 func (s *runningMirror) shareLimit(ctx context.Context) {
 	x := ratenote.Sharer{Mirror: s.o.Name, View: s.m.opts.View, Writer: s.m.opts.Writer, Limiter: &s.engine.Workers().Limit}
-	for turn.Wait(ctx, s.limitWake) {
+	for ctxsync.Wait(ctx, s.limitWake) {
 		if err := x.Step(ctx, time.Now(), s.configuredLimit(), s.m.owned.List()); err != nil && ctx.Err() == nil {
 			s.log.Debug("the other instances were not told of this one's traffic", "err", err)
 		}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
@@ -18,7 +18,7 @@ import (
 // and derive the configs by the same rules as the mirror.
 
 // TryTopics returns, by topic, why the destination would refuse to create the copy of a source topic. rf is the mirror's replication
-// factor, or 0 if none is configured. If the mirror could do without the refused config, the error wraps trial.ErrDispensable.
+// factor, or 0 if none is configured. If the mirror could do without the refused config, the error wraps brokerprobe.ErrDispensable.
 func TryTopics(
 	ctx context.Context,
 	dst *kadm.Client,
@@ -37,7 +37,7 @@ func TryTopics(
 		key := fmt.Sprint(p.Alter)
 		if _, ok := tried[key]; !ok {
 			tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.Alter)
-			if trial.Refused(tried[key]) {
+			if brokerprobe.Refused(tried[key]) {
 				tried[key] = tryCreation(ctx, dst, topic, cmp.Or(rf, -1), p.WithoutInherited(defaults).Alter)
 			}
 		}
@@ -50,8 +50,8 @@ func TryTopics(
 		}
 		facts.Defaults = defaults
 		plan := facts.Plan()
-		if err := try(src.Name, plan.Without(facts.Implied()...)); trial.Refused(err) {
-			refused[src.Name] = cmp.Or(try(src.Name, plan.Without(facts.Optional()...)), fmt.Errorf("%w: %w", trial.ErrDispensable, err))
+		if err := try(src.Name, plan.Without(facts.Implied()...)); brokerprobe.Refused(err) {
+			refused[src.Name] = cmp.Or(try(src.Name, plan.Without(facts.Optional()...)), fmt.Errorf("%w: %w", brokerprobe.ErrDispensable, err))
 		}
 	}
 	return refused
@@ -74,7 +74,7 @@ func tryCreation(ctx context.Context, dst *kadm.Client, topic string, rf int16, 
 		values[k] = &v
 	}
 	responses, err := dst.ValidateCreateTopics(ctx, 1, rf, values, topic)
-	return cmp.Or(err, trial.WithBrokerMessage(responses[topic].Err, responses[topic].ErrMessage))
+	return cmp.Or(err, brokerprobe.WithBrokerMessage(responses[topic].Err, responses[topic].ErrMessage))
 }
 
 // TryHold checks whether the destination accepts any of the sets of configs that suspend compaction of an existing topic. It returns nil if
@@ -87,9 +87,9 @@ func TryHold(ctx context.Context, dst *kadm.Client, topic string) (refusal error
 		}
 		responses, err := dst.ValidateAlterTopicConfigs(ctx, changes, topic)
 		for _, a := range responses {
-			err = cmp.Or(err, trial.WithBrokerMessage(a.Err, a.ErrMessage))
+			err = cmp.Or(err, brokerprobe.WithBrokerMessage(a.Err, a.ErrMessage))
 		}
-		if !trial.Refused(err) {
+		if !brokerprobe.Refused(err) {
 			return err
 		}
 		refusal = err

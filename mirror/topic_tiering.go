@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -65,7 +65,7 @@ func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16,
 		responses, failed := dst.ValidateAlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: key, Value: new("true")}}, plain...)
 		addResult(failed, plain...)
 		for _, a := range responses {
-			addResult(trial.WithBrokerMessage(a.Err, a.ErrMessage), a.Name)
+			addResult(brokerprobe.WithBrokerMessage(a.Err, a.ErrMessage), a.Name)
 		}
 	}
 	return refused, err

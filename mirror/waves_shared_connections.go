@@ -10,10 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -35,7 +35,7 @@ type sharedSource struct {
 	ledgerReader atomic.Pointer[sourceLedgerReader]
 	groupIO      *groups.SharedClients // nil if groups are not synced
 
-	groupConfigsTurn, quotasTurn turn.Lock // Each lock lets only one [clientConfigSync] of its kind run at a time.
+	groupConfigsTurn, quotasTurn ctxsync.Lock // Each lock lets only one [clientConfigSync] of its kind run at a time.
 }
 
 // sharedSourceFor returns the sharedSource of a mirror or a wave. It creates the sharedSource at the first call for that mirror or any of

@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers/txnnote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/returnnote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
@@ -65,7 +65,7 @@ type Front struct {
 	// on a mirror's front, not on a wave's.
 	throttledUntil atomic.Int64
 
-	settleLock  turn.Lock
+	settleLock  ctxsync.Lock
 	settleRound int64 // counts the calls of Settle; guarded by settleLock
 
 	mu          sync.Mutex // serialises changes of routing and source; event loops never take it

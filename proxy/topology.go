@@ -17,10 +17,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
@@ -225,7 +225,7 @@ func (t *topology) notify() {
 }
 
 // requestRefresh makes run refresh the list of brokers soon, for example because a broker is unknown or has changed its address.
-func (t *topology) requestRefresh() { turn.Wake(t.refreshWanted) }
+func (t *topology) requestRefresh() { ctxsync.Wake(t.refreshWanted) }
 
 var errUnknownBroker = errors.New("has no such broker now")
 
@@ -266,7 +266,7 @@ func (t *topology) awaitRefresh(ctx context.Context) {
 	changed := t.changed
 	t.mu.Unlock()
 	t.requestRefresh()
-	turn.Wait(ctx, changed)
+	ctxsync.Wait(ctx, changed)
 }
 
 // versions returns a broker's API versions. For bootstrap and for a broker that has not responded, it returns the versions common to all

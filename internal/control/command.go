@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
@@ -435,7 +435,7 @@ func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.
 		}
 
 		if waiting > 0 && !deleted && ctx.Err() == nil {
-			turn.Wait(ctx, changed)
+			ctxsync.Wait(ctx, changed)
 			continue
 		}
 

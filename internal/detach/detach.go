@@ -14,11 +14,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -54,7 +54,7 @@ type Session struct {
 	writer *ledger.Writer
 
 	// acquiring serialises the ledger writes of a rewrite, so that the writes for two partitions don't fence each other's transactions.
-	acquiring turn.Lock
+	acquiring ctxsync.Lock
 }
 
 // With reads the ledger, and calls f with a session that ends when f returns.

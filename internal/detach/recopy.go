@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -116,7 +116,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 		_ = s.writer.PutNotes(ctx, deletenote.CancelRecopy(r.Topic)) // if this write fails, the ledger note expires by itself
 	}
 	if err != nil {
-		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", trial.WithBrokerMessage(err, resp.ErrMessage))
+		return fmt.Errorf("delete the copy, which needs Delete on the topic: %w", brokerprobe.WithBrokerMessage(err, resp.ErrMessage))
 	}
 	r.Deleted = true
 	s.awaitDeletionNoticed(ctx, r.Topic, parts[0].Record.TopicID)

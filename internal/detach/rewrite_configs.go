@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
 // configs holds a topic's configs by name, as the destination's brokers describe them.
@@ -95,7 +95,7 @@ func (s *Session) originalConfigs(ctx context.Context, topic string, now configs
 			needed[key] = override
 		}
 	}
-	granted, _, err := trial.Configs(needed, wanted, func(override map[string]string) error {
+	granted, _, err := brokerprobe.Configs(needed, wanted, func(override map[string]string) error {
 		return cmp.Or(alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(override, override)),
 			alter(ctx, s.adm.ValidateAlterTopicConfigs, topic, changesTo(override, own)))
 	})
@@ -184,7 +184,7 @@ type alterFunc func(context.Context, []kadm.AlterConfig, ...string) (kadm.AlterC
 func alter(ctx context.Context, send alterFunc, topic string, changes []kadm.AlterConfig) error {
 	responses, err := send(ctx, changes, topic)
 	for _, a := range responses {
-		err = errors.Join(err, trial.WithBrokerMessage(a.Err, a.ErrMessage))
+		err = errors.Join(err, brokerprobe.WithBrokerMessage(a.Err, a.ErrMessage))
 	}
 	return err
 }
@@ -204,7 +204,7 @@ func (s *Session) setConfigs(ctx context.Context, topic string, keys, values map
 // restoreConfigs sets the configs that a rewrite has overridden back to their original values.
 func (s *Session) restoreConfigs(ctx context.Context, topic string, original map[string]string) error {
 	err := s.setConfigs(ctx, topic, original, original)
-	if !trial.Refused(err) {
+	if !brokerprobe.Refused(err) {
 		return err
 	}
 	// Confluent Cloud lets cleanup.policy change from delete to compact,delete only by way of compact. The validation before the rewrite
@@ -218,7 +218,7 @@ func (s *Session) restoreConfigs(ctx context.Context, topic string, original map
 			err = s.setConfigs(ctx, topic, original, original)
 		}
 	}
-	if !trial.Refused(err) {
+	if !brokerprobe.Refused(err) {
 		return err
 	}
 	var own []string

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -28,7 +28,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 		return err
 	}
 	for _, t := range md.Topics.Sorted() {
-		if lacks := trial.Lacking(t, needs[t.Topic]...); lacks != "" {
+		if lacks := brokerprobe.Lacking(t, needs[t.Topic]...); lacks != "" {
 			r.addObstacle("Lockstep's user lacks %s on topic %s: grant that", lacks, t.Topic)
 		}
 	}
@@ -36,7 +36,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 		if slices.Contains(s.o.SkipGroups, m.Group) {
 			continue
 		}
-		switch err := trial.Group(ctx, s.cl, m.Group); {
+		switch err := brokerprobe.Group(ctx, s.cl, m.Group); {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
 			r.addObstacle("Lockstep's user lacks READ on group %s, which a commit needs: grant that", problem.Quoted(m.Group))
 		case err != nil:
@@ -46,7 +46,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 	if !rewrite && !r.KeepsOffsets {
 		return nil
 	}
-	err = trial.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")
+	err = brokerprobe.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")
 	if errors.Is(err, kerr.TransactionalIDAuthorizationFailed) {
 		r.addObstacle("Lockstep's user lacks WRITE on transactional ids with the prefix %q: grant that", ledger.TransactionalIDPrefix)
 		return nil

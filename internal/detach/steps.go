@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
@@ -77,7 +77,7 @@ func (s *Session) deleteFailoverDescriptions(ctx context.Context, detached []*Re
 	}
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	if err := rescue.DropFailovers(ctx, s.cl, topics...); err != nil {
+	if err := restore.DropFailovers(ctx, s.cl, topics...); err != nil {
 		s.reportProgress("topic %s still describes the old offsets, until an instance runs: %v", ledger.FailoversTopic, err)
 	}
 }

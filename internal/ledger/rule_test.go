@@ -39,13 +39,13 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 	}{
 		"wait with View.Sync or View.Since; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
 			"cmd/internal/app/status.go", "internal/status/monitor/facts.go",
-			"internal/zeroloss/keeper", "internal/ledger/rescue/rename.go",
+			"internal/zeroloss/enforcer", "internal/ledger/restore/rename.go",
 			"internal/control/select.go", "mirror/status_uncopied_topics.go",
 		}},
 		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
 		"ask View.Role or View.Clients, and add a column to the table in internal/switchover/sites if need be": {
 			`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
-				"internal/status/monitor", "internal/zeroloss/keeper",
+				"internal/status/monitor", "internal/zeroloss/enforcer",
 				"internal/ledger", "internal/waves/wavenote", "internal/switchover", "mirror",
 			},
 		},

@@ -9,9 +9,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // The ledger's partitions have no common order. So an entry that is missing from an instance's copy of the ledger may merely be unread.
@@ -62,9 +62,9 @@ func (v *View) Sync(ctx context.Context, t time.Time) (SyncedView, error) {
 			return c, nil
 		}
 		if !t.After(time.Now()) {
-			turn.Wake(v.syncWanted)
+			ctxsync.Wake(v.syncWanted)
 		}
-		if !turn.Wait(ctx, read) {
+		if !ctxsync.Wait(ctx, read) {
 			return SyncedView{}, fmt.Errorf("the ledger is not read to its end: %w", context.Cause(ctx))
 		}
 	}
@@ -92,7 +92,7 @@ func (v *View) wakeSyncs() {
 // from an idle ledger only after their maximum wait. If a request fails, the regular fetches still complete the Sync.
 func (r *reader) serveSyncs(ctx context.Context) {
 	for v := r.v; ; {
-		if !turn.Wait(ctx, v.syncWanted) {
+		if !ctxsync.Wait(ctx, v.syncWanted) {
 			return
 		}
 		backoff.Sleep(ctx, time.Millisecond) // The request must come after the times that the callers passed, even by a coarse clock.

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
@@ -181,7 +181,7 @@ func ReserveFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
 	switch {
 	case err == nil || errors.Is(err, kerr.TopicAlreadyExists):
 		return nil // The topic exists, so no earlier release can create it.
-	case isDenied(err) || trial.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor):
+	case isDenied(err) || brokerprobe.Refused(err) || errors.Is(err, kerr.InvalidReplicationFactor):
 		return nil // The brokers would not let an earlier release create the topic either.
 	}
 	return fmt.Errorf("create topic %s: %w", FormerTopic, err)
@@ -210,10 +210,10 @@ func (p TopicInfo) ensure(ctx context.Context, adm *kadm.Client) (done bool, err
 	rf := p.Replicas
 	create := func(configs map[string]string) error {
 		resp, err := adm.CreateTopic(ctx, p.partitions(), int16(rf), pointers(configs), p.Name)
-		return trial.WithBrokerMessage(err, resp.ErrMessage)
+		return brokerprobe.WithBrokerMessage(err, resp.ErrMessage)
 	}
 	err = create(topicConfigs(rf))
-	if trial.Refused(err) {
+	if brokerprobe.Refused(err) {
 		var granted map[string]string
 		granted, _, err = p.ValidateCreate(ctx, adm)
 		if err == nil {
@@ -246,16 +246,16 @@ func (p TopicInfo) ValidateCreate(ctx context.Context, adm *kadm.Client) (grante
 	policy := map[string]string{needed: wanted[needed]}
 	delete(wanted, needed)
 	var outcome map[string]kadm.Config // the configs that the topic would get, including the brokers' defaults
-	granted, refused, err = trial.Configs(policy, wanted, func(configs map[string]string) error {
+	granted, refused, err = brokerprobe.Configs(policy, wanted, func(configs map[string]string) error {
 		all, err := adm.ValidateCreateTopics(ctx, p.partitions(), int16(p.Replicas), pointers(configs), p.Name)
 		resp := all[p.Name]
-		err = cmp.Or(err, trial.WithBrokerMessage(resp.Err, resp.ErrMessage))
+		err = cmp.Or(err, brokerprobe.WithBrokerMessage(resp.Err, resp.ErrMessage))
 		if err == nil {
 			outcome = resp.Configs
 		}
 		return err
 	})
-	if trial.Refused(err) {
+	if brokerprobe.Refused(err) {
 		err = fmt.Errorf("%w: have a topic of that name created with %d partitions and cleanup.policy=compact", err, p.partitions())
 	}
 	if err != nil {

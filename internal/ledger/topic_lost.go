@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file has the ledger's support for recovering from the deletion of its topic. Package rescue does the rest.
+// This file has the ledger's support for recovering from the deletion of its topic. Package restore does the rest.
 
 // LostError is the error ([Partition.Err]) of a mirrored partition whose state was lost together with an earlier ledger topic. Lockstep
 // refuses to serve such a partition until the ledger is imported or rebuilt.

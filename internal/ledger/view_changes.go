@@ -1,6 +1,6 @@
 package ledger
 
-import "github.com/lockstep-kafka/lockstep/internal/turn"
+import "github.com/lockstep-kafka/lockstep/internal/ctxsync"
 
 // ChangeFeed is a subscription to changes in the ledger. It reports the mirrored partitions that have a new state or a new command, so that
 // the subscriber need not scan all partitions. It ignores checkpoints.
@@ -51,5 +51,5 @@ func (f *ChangeFeed) add(touched map[*partitionSlot]bool) {
 	if len(f.changed) == 0 {
 		return
 	}
-	turn.Wake(f.wake)
+	ctxsync.Wake(f.wake)
 }

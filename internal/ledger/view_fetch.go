@@ -12,12 +12,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -124,7 +124,7 @@ type reader struct {
 	running map[int32]bool // the brokers that have a fetching goroutine; guarded by View.mu
 }
 
-func (r *reader) refreshLeaders() { turn.Wake(r.refresh) }
+func (r *reader) refreshLeaders() { ctxsync.Wake(r.refresh) }
 
 // assign gives each ledger partition to the goroutine that fetches from its leader. It reports whether all partitions have a leader.
 func (r *reader) assign(ctx context.Context, leaders [Partitions]int32) (complete bool) {

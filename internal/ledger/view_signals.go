@@ -5,13 +5,13 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // NotifyTopicsChanged signals to this instance's mirrors that a client has deleted a mirrored topic or added partitions to it, so that they
 // soon check the destination's topics. It doesn't block.
-func (v *View) NotifyTopicsChanged() { turn.Wake(v.index.topicsChanged) }
+func (v *View) NotifyTopicsChanged() { ctxsync.Wake(v.index.topicsChanged) }
 
 // TopicsChanged returns a channel that becomes ready after [View.NotifyTopicsChanged]. The channel is meant for a single receiver.
 func (v *View) TopicsChanged() <-chan struct{} { return v.index.topicsChanged }
@@ -21,14 +21,14 @@ func (v *View) TopicsChanged() <-chan struct{} { return v.index.topicsChanged }
 func (v *View) MarkAwaited(p *Partition) {
 	if p.Command.CatchUp {
 		v.index.awaited.Store(partkey.Of(p.Topic, p.Partition), nil)
-		turn.Wake(v.index.awaitedWake)
+		ctxsync.Wake(v.index.awaitedWake)
 	}
 }
 
 // NextAwaited waits for partitions that were passed to [View.MarkAwaited] and still need their failover, and returns each of them once. It
 // is meant for a single caller. It returns nil when ctx has ended.
 func (v *View) NextAwaited(ctx context.Context) (parts []*Partition) {
-	for len(parts) == 0 && turn.Wait(ctx, v.index.awaitedWake) {
+	for len(parts) == 0 && ctxsync.Wait(ctx, v.index.awaitedWake) {
 		for key := range v.index.awaited.Range {
 			v.index.awaited.Delete(key)
 			k := key.(partkey.Key)

@@ -3,16 +3,16 @@
 
 # `make test-race` has these. The long part `race` has all packages.
 CONCURRENT := ./proxy/... ./mirror/... ./cmd/internal/app/... ./cmd/internal/test/gates ./cmd/internal/test/usercheck \
-	./internal/control/... ./internal/kafka/... ./internal/ledger/... ./internal/ratelimit/... ./internal/turn \
+	./internal/control/... ./internal/kafka/... ./internal/ledger/... ./internal/ratelimit/... ./internal/ctxsync \
 	./internal/groups/... ./internal/topics/... ./internal/logins/... ./internal/switchover/... \
 	./internal/clients/clientcheck ./internal/clients/moved ./internal/detach/fill ./internal/members/seating ./internal/members/seatnote \
 	./internal/producers/txnnote ./internal/status/monitor ./internal/waves/routing ./internal/waves/wavenote \
-	./internal/zeroloss/held ./internal/zeroloss/journal ./internal/zeroloss/keeper
+	./internal/zeroloss/held ./internal/zeroloss/journal ./internal/zeroloss/enforcer
 
 # An area is its packages (area.NAME).
 AREAS := mirror topics groups failover proxy switch members producers waves zeroloss logins clients status detach repair ledger verbs config docs
 
-area.mirror    := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/window ./mirror/internal/destlog \
+area.mirror    := ./mirror ./mirror/internal/engine ./mirror/internal/pipeline ./mirror/internal/txnbuffer ./mirror/internal/destlog \
 	./mirror/internal/chunks ./mirror/internal/produce ./mirror/internal/fault ./mirror/internal/conns ./mirror/internal/fetchsession \
 	./internal/ratelimit/...
 area.topics    := ./internal/topics/... ./mirror/internal/topics ./mirror/internal/topicadmin ./mirror/internal/topicrules \

@@ -24,7 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/monitor"
 	"github.com/lockstep-kafka/lockstep/internal/version"
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
-	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 )
 
 // clusterPart is the part of an instance that serves one destination cluster. It holds the connections to that cluster, its ledger, and the
@@ -50,7 +50,7 @@ type clusterPart struct {
 	waves        *routing.Service
 	clients      *clientcheck.Service
 	monitor      *monitor.Monitor
-	keeper       *keeper.Keeper // the zero-loss component; nil unless the installation has two sites
+	keeper       *enforcer.Keeper // the zero-loss component; nil unless the installation has two sites
 	selfCheck    *selfCheck
 	mirrors      *mirrorSlot
 	policy       ledgerConfigCheck

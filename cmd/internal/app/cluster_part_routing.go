@@ -22,7 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
-	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 	"github.com/lockstep-kafka/lockstep/proxy"
 )
 
@@ -46,7 +46,7 @@ func (a *app) routes(c *config.Config) admin.Routes {
 			each[h.index][pattern](w, r)
 		}
 	}
-	routes["POST "+keeper.PathLift] = admin.Action(a.lift)
+	routes["POST "+enforcer.PathLift] = admin.Action(a.lift)
 	maps.Copy(routes, a.attempts.Routes())
 	if c.TwoWay() {
 		routes["POST /v1/instances/forget"] = admin.Action(a.forget)

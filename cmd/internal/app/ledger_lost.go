@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
@@ -17,7 +17,7 @@ import (
 // clients, once no ledger was lost or the lost ledger's topics are marked as refused. Until ctx ends, it then maintains the backup of
 // offset mappings from which a lost ledger can be rebuilt.
 func (h *clusterPart) guardAgainstLedgerLoss(ctx context.Context, markReady func()) {
-	site := rescue.Destination{Client: h.client, View: h.view, Writer: h.writer}
+	site := restore.Destination{Client: h.client, View: h.view, Writer: h.writer}
 	for pauses := backoff.New(100*time.Millisecond, 5*time.Second); ; {
 		lost, err := site.MarkLost(ctx, h.oldLedgerEntries(), markReady)
 		if len(lost) > 0 {
@@ -49,7 +49,7 @@ func (h *clusterPart) oldLedgerEntries() []ledger.Entry {
 
 // ledgerRoutes returns the admin route that exports this instance's last copy of a deleted ledger.
 func (h *clusterPart) ledgerRoutes() admin.Routes {
-	return admin.Routes{"GET " + rescue.Path: admin.Query(func(context.Context, url.Values) ([]ledger.Entry, error) {
+	return admin.Routes{"GET " + restore.Path: admin.Query(func(context.Context, url.Values) ([]ledger.Entry, error) {
 		if h.view.Gone() && h.view.Ready() {
 			return h.view.Entries()
 		}

@@ -15,12 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/logins/brokerlogin"
 	"github.com/lockstep-kafka/lockstep/internal/network"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
@@ -93,7 +93,7 @@ func (s *mirrorSlot) replace(next *mirrorSet) {
 	if old != nil {
 		old.close()
 	}
-	turn.Wake(s.wake)
+	ctxsync.Wake(s.wake)
 }
 
 // hasNext reports whether another set of mirrors is scheduled. If none is, the running set must keep running, because a set that has ended

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
@@ -211,7 +211,7 @@ func (h *clusterPart) compareConfigs(ctx context.Context) {
 					"mirror", d.mirror, "instance", d.instance, "keys", d.keys)
 			}
 		}
-		if !turn.Wait(ctx, changed) { // The wait is short, because instances keep renewing their leases in the ledger.
+		if !ctxsync.Wait(ctx, changed) { // The wait is short, because instances keep renewing their leases in the ledger.
 			return
 		}
 		if !backoff.Sleep(ctx, time.Second) { // The pause limits the work, because the ledger changes all the time.

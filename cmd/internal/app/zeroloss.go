@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
-	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 )
 
 // newKeeper creates the keeper, the component that provides zero loss to the clients of the other cluster, whose records h copies. Only an
@@ -22,7 +22,7 @@ func (h *clusterPart) newKeeper(c *config.Config) {
 	name := c.Mirrors[0].Name
 	front := h.proxy.Front(name)
 	cluster := sites.Cluster(from.index)
-	h.keeper = keeper.New(keeper.Options{
+	h.keeper = enforcer.New(enforcer.Options{
 		ID:                h.id,
 		Mirror:            name,
 		Cluster:           cluster,
@@ -75,12 +75,12 @@ func (h *clusterPart) ownFindings() verdict.Findings {
 }
 
 // lift passes a request to lift the hold to the zero-loss keepers of both clusters, because the clients may be on either cluster.
-func (a *app) lift(ctx context.Context, r keeper.LiftRequest) (*keeper.LiftReport, error) {
-	var keepers []*keeper.Keeper
+func (a *app) lift(ctx context.Context, r enforcer.LiftRequest) (*enforcer.LiftReport, error) {
+	var keepers []*enforcer.Keeper
 	for _, h := range a.parts {
 		if h.keeper != nil {
 			keepers = append(keepers, h.keeper)
 		}
 	}
-	return keeper.Lift(ctx, keepers, r)
+	return enforcer.Lift(ctx, keepers, r)
 }

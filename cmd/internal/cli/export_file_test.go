@@ -14,7 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
 )
 
@@ -56,7 +56,7 @@ func TestLedgerExportIsRepeated(t *testing.T) {
 		s.says(export, 0, `kept as \S+ledger.json.\d{8}T`)
 		require.Equal(t, good, filesIn(t, dir)[1:], "an empty ledger doesn't take the place of the last good export")
 
-		var earlier rescue.Export
+		var earlier restore.Export
 		require.NoError(t, json.Unmarshal([]byte(good[0]), &earlier))
 		other, remembered := earlier, earlier
 		other.Cluster, remembered.Remembered = "another", true

@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -76,7 +76,7 @@ func (t *adminFlags) exportLedger(cmd *cobra.Command, output string) error {
 		return err
 	}
 	defer cl.Close()
-	x, err := rescue.NewExport(cmd.Context(), cl, func() ([]ledger.Entry, bool, error) { return t.ledgerEntries(cmd, cl, dest) })
+	x, err := restore.NewExport(cmd.Context(), cl, func() ([]ledger.Entry, bool, error) { return t.ledgerEntries(cmd, cl, dest) })
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (t *adminFlags) exportLedger(cmd *cobra.Command, output string) error {
 
 // saveLedger writes an export of the ledger to path. An earlier export at path is kept under another name if it may contain something that
 // the new export lacks. That can happen after the ledger was lost.
-func saveLedger(cmd *cobra.Command, x *rescue.Export, path string) error {
+func saveLedger(cmd *cobra.Command, x *restore.Export, path string) error {
 	f, err := createExportFile(path)
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func saveLedger(cmd *cobra.Command, x *rescue.Export, path string) error {
 	if err := json.NewEncoder(f).Encode(x); err != nil {
 		return err
 	}
-	var earlier rescue.Export
+	var earlier restore.Export
 	raw, _ := os.ReadFile(path)
 	kept, err := f.commit(json.Unmarshal(raw, &earlier) == nil && x.Covers(&earlier))
 	if err != nil {
@@ -138,7 +138,7 @@ func (t *adminFlags) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kg
 		c, err := t.client(cmd)
 		var known []ledger.Entry
 		if err == nil {
-			err = c.Get(ctx, rescue.Path, nil, &known)
+			err = c.Get(ctx, restore.Path, nil, &known)
 		}
 		if err == nil {
 			return known, true, nil
@@ -171,7 +171,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 			if input == "" {
 				return &usageError{errors.New("name the export with --input")}
 			}
-			var x rescue.Export
+			var x restore.Export
 			raw, err := os.ReadFile(input)
 			if err == nil {
 				err = json.Unmarshal(raw, &x)
@@ -179,15 +179,15 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 			if err != nil {
 				return fmt.Errorf("--input: %w", err)
 			}
-			return withRescueSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s rescue.Destination) error {
+			return withRescueSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s restore.Destination) error {
 				outcomes, err := s.Import(cmd.Context(), &x, trust)
 				if err != nil {
 					return err
 				}
 				for _, p := range s.View.All() {
-					named := func(o rescue.Outcome) bool { return o.Topic == p.Topic && o.Partition == p.Partition }
+					named := func(o restore.Outcome) bool { return o.Topic == p.Topic && o.Partition == p.Partition }
 					if p.Lost() != nil && !slices.ContainsFunc(outcomes, named) {
-						outcomes = append(outcomes, rescue.Outcome{
+						outcomes = append(outcomes, restore.Outcome{
 							Topic:     p.Topic,
 							Partition: p.Partition,
 							Problem:   "the export has no record of it",
@@ -209,7 +209,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 
 // withRescueSite calls f with a reader and a writer of the destination's ledger. Like an instance at startup, it first creates the ledger
 // topic if that is missing, and flags the partitions whose ledger entries are lost.
-func withRescueSite(ctx context.Context, d *partitionFlags, f func(*config.Config, rescue.Destination) error) error {
+func withRescueSite(ctx context.Context, d *partitionFlags, f func(*config.Config, restore.Destination) error) error {
 	d.defaultCluster = noDefaultCluster
 	c, dest, err := d.load(ctx)
 	if err != nil {
@@ -231,7 +231,7 @@ func withRescueSite(ctx context.Context, d *partitionFlags, f func(*config.Confi
 			return err
 		}
 		defer w.Close()
-		s := rescue.Destination{Client: cl, View: v, Writer: w}
+		s := restore.Destination{Client: cl, View: v, Writer: w}
 		if _, err := s.MarkLost(ctx, nil, func() {}); err != nil {
 			return err
 		}
@@ -241,7 +241,7 @@ func withRescueSite(ctx context.Context, d *partitionFlags, f func(*config.Confi
 
 // printRestored prints the result of `ledger import` or `ledger rebuild`. It adds restoredAdvice if some partitions were restored, and
 // lostAdvice if some partitions are still lost.
-func printRestored(cmd *cobra.Command, asJSON bool, outcomes []rescue.Outcome, restoredAdvice []string, lostAdvice problem.Text) (err error) {
+func printRestored(cmd *cobra.Command, asJSON bool, outcomes []restore.Outcome, restoredAdvice []string, lostAdvice problem.Text) (err error) {
 	var rows []table.Row
 	var problems []string
 	for _, o := range outcomes {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
@@ -78,7 +78,7 @@ func moveLedger(cmd *cobra.Command, path string) (moved bool, _ error) {
 	if err != nil {
 		return false, err
 	}
-	m := rescue.Mover{
+	m := restore.Mover{
 		Destination: dest, Replicas: c.Destination.LedgerReplicationFactor, Release: version.String(), WaitTimeout: ledgerMoveTimeout,
 		Progress: func(step string) { fmt.Fprintln(cmd.ErrOrStderr(), step) },
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -42,7 +42,7 @@ func ledgerRebuildCommand() *cobra.Command {
 			return &usageError{errors.New("--clients-on takes source or destination")}
 		}
 		ctx := cmd.Context()
-		return withRescueSite(ctx, &d, func(c *config.Config, s rescue.Destination) error {
+		return withRescueSite(ctx, &d, func(c *config.Config, s restore.Destination) error {
 			topics, err := lostTopicOrigins(ctx, c, &d, s.View)
 			if err != nil {
 				return err
@@ -86,12 +86,12 @@ func ledgerRebuildCommand() *cobra.Command {
 // lostTopicOrigins returns the selected lost topics, each with its mirror and source. A topic is lost if Lockstep has mirrored it, but the
 // ledger no longer has its state. A topic's mirror is the mirror given with --mirror, or else the only mirror whose configuration selects
 // the topic.
-func lostTopicOrigins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]rescue.TopicOrigin, error) {
-	out := map[string]rescue.TopicOrigin{}
+func lostTopicOrigins(ctx context.Context, c *config.Config, d *partitionFlags, view *ledger.View) (map[string]restore.TopicOrigin, error) {
+	out := map[string]restore.TopicOrigin{}
 	matches := map[string]int{}
 	for topic := range view.Topics() {
 		if view.Lost(topic) && d.selectsTopic(topic) {
-			out[topic] = rescue.TopicOrigin{Mirror: d.sel.Mirror}
+			out[topic] = restore.TopicOrigin{Mirror: d.sel.Mirror}
 		}
 	}
 	for _, topic := range d.sel.Topics {
@@ -118,10 +118,10 @@ func lostTopicOrigins(ctx context.Context, c *config.Config, d *partitionFlags, 
 			if d.sel.Mirror == "" && !filter.Match(topic) {
 				continue
 			}
-			out[topic] = rescue.TopicOrigin{Mirror: m.Name, Cluster: source.Cluster, TopicID: ledger.ID(source.Topics[topic].ID)}
+			out[topic] = restore.TopicOrigin{Mirror: m.Name, Cluster: source.Cluster, TopicID: ledger.ID(source.Topics[topic].ID)}
 			matches[topic]++
 			if matches[topic] > 1 {
-				out[topic] = rescue.TopicOrigin{}
+				out[topic] = restore.TopicOrigin{}
 			}
 		}
 	}
@@ -148,9 +148,9 @@ func sourceMetadata(ctx context.Context, c *config.Config, m *config.Mirror) (md
 //
 // If every rebuilt partition was still being mirrored, the clients are on the source. Otherwise the operator must say where the clients are
 // with --clients-on, whose value is clientsOn.
-func clientLocations(c *config.Config, view *ledger.View, result *rescue.RebuildResult, clientsOn string) (map[string]epoch.Side, error) {
+func clientLocations(c *config.Config, view *ledger.View, result *restore.RebuildResult, clientsOn string) (map[string]epoch.Side, error) {
 	out := map[string]epoch.Side{}
-	mirrored := !slices.ContainsFunc(result.Outcomes, func(o rescue.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
+	mirrored := !slices.ContainsFunc(result.Outcomes, func(o restore.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {
 		switch {
 		case l.FrontMirror == "":

@@ -14,7 +14,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
@@ -53,7 +53,7 @@ func TestNothingOutlivesItsTopic(t *testing.T) {
 		}))
 		keys := func(t require.TestingT, about ...string) (found []string) {
 			out, _ := s.run("ledger export")
-			var x rescue.Export
+			var x restore.Export
 			require.NoError(t, json.Unmarshal([]byte(out), &x), out)
 			for _, e := range x.Entries {
 				if strings.Contains(e.Key, about[0]) || strings.Contains(e.Key, about[len(about)-1]) {

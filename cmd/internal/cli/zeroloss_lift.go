@@ -9,12 +9,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/control/admin"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
-	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 )
 
 func liftCommand() *cobra.Command {
 	var to adminFlags
-	var req keeper.LiftRequest
+	var req enforcer.LiftRequest
 	var atLeast time.Duration
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -40,8 +40,8 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 			}
 			req.ForMillis = atLeast.Milliseconds()
 			req.By = userAtHost()
-			var r keeper.LiftReport
-			switch err := c.Post(cmd.Context(), keeper.PathLift, req, &r); {
+			var r enforcer.LiftReport
+			switch err := c.Post(cmd.Context(), enforcer.PathLift, req, &r); {
 			case errors.Is(err, admin.ErrNoRoute):
 				return problem.Errorf("that instance runs an earlier release: name another with --admin, or run the command that %s gives (%w)",
 					problem.Run("status"), err)
@@ -61,7 +61,7 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	return cmd
 }
 
-func liftOutput(cmd *cobra.Command, r *keeper.LiftReport, ended bool) *textOutput {
+func liftOutput(cmd *cobra.Command, r *enforcer.LiftReport, ended bool) *textOutput {
 	a := newOutput(cmd, "")
 	for _, c := range r.Clusters {
 		switch {
@@ -78,7 +78,7 @@ func liftOutput(cmd *cobra.Command, r *keeper.LiftReport, ended bool) *textOutpu
 	return a
 }
 
-func addLifted(a *textOutput, c keeper.LiftedCluster) {
+func addLifted(a *textOutput, c enforcer.LiftedCluster) {
 	a.printf("Lifted: the clients on %s go on without %s. If %[1]s is lost now, it can take acknowledged records along.", c.Name, c.Other)
 	switch {
 	case !c.Until.IsZero():
@@ -92,7 +92,7 @@ func addLifted(a *textOutput, c keeper.LiftedCluster) {
 		a.printf("Protection returns by itself when %s has caught up.", c.Other)
 	}
 	if !c.OtherResponds {
-		a.entry(iconWarning, keeper.FailoverWarning(sites.Direction{From: c.Name, To: c.Other})+
+		a.entry(iconWarning, enforcer.FailoverWarning(sites.Direction{From: c.Name, To: c.Other})+
 			" In that case, take this site out of the clients' address")
 	}
 }

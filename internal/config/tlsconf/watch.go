@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 )
 
 // Reloader is an object that is loaded from TLS files and can reload them when they change, such as the TLS settings of a listener or of
@@ -24,7 +24,7 @@ func Watch(ctx context.Context, every time.Duration, log *slog.Logger, all ...Re
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
-		if !turn.Wait(ctx, tick.C) {
+		if !ctxsync.Wait(ctx, tick.C) {
 			return
 		}
 		for _, r := range all {

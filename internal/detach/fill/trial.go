@@ -16,11 +16,11 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
 // TryPolicy has the brokers validate the configs that a compacted topic needs so that its filler can be deleted. It changes nothing. If
-// [trial.Refused] returns true for the error, the topic can't be filled.
+// [brokerprobe.Refused] returns true for the error, the topic can't be filled.
 func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 	all, err := ask.TopicConfigs(ctx, cl, topic)
 	switch {
@@ -38,7 +38,7 @@ func TryPolicy(ctx context.Context, cl *kgo.Client, topic string) error {
 		}, {Name: "retention.ms", Value: new("-1")}, {Name: "retention.bytes", Value: new("-1")},
 	}, topic)
 	for _, a := range responses {
-		err = cmp.Or(err, trial.WithBrokerMessage(a.Err, a.ErrMessage))
+		err = cmp.Or(err, brokerprobe.WithBrokerMessage(a.Err, a.ErrMessage))
 	}
 	if err != nil {
 		return fmt.Errorf("add delete to cleanup.policy, which needs AlterConfigs on the topic: %w", err)

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
@@ -66,7 +66,7 @@ func (h DeniedPatterns) Explain(visible int) string {
 // the right Describe can be checked.
 func MayFollow(ctx context.Context, cl kmsg.Requestor) error {
 	p, err := ask.MetadataQuery{Topics: []string{OffsetsTopic}, Rights: true}.Send(ctx, cl)
-	if trial.Lacking(p.Topic(OffsetsTopic), kmsg.ACLOperationRead) != "" && p.Topic(OffsetsTopic).Err == nil {
+	if brokerprobe.Lacking(p.Topic(OffsetsTopic), kmsg.ACLOperationRead) != "" && p.Topic(OffsetsTopic).Err == nil {
 		return kerr.TopicAuthorizationFailed
 	}
 	return cmp.Or(err, p.Topic(OffsetsTopic).Err)

@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // MetadataCache caches a cluster's topic metadata, for callers that need it often. It has at most one Metadata request in flight, and the
@@ -19,7 +19,7 @@ import (
 // modified.
 type MetadataCache struct {
 	cl         *kgo.Client
-	requesting turn.Lock
+	requesting ctxsync.Lock
 
 	mu      sync.Mutex
 	topics  map[string]*cachedTopic

@@ -24,19 +24,19 @@ var byHand = regexp.MustCompile(`^kmsg\.(New|NewPtr)?(Metadata|ListOffsets)Reque
 
 // mayAskByHand gives the reason for each file or folder that does.
 var mayAskByHand = map[string]string{
-	"internal/kafka/ask":                      "this package",
-	"internal/kafka/logread":                  "it encodes ListOffsets for one broker",
-	"mirror/internal/conns":                   "partitions ask a known leader in a known epoch, over the mirror's own connections",
-	"proxy/internal/virtual":                  "it asks over a client's connection, as that client",
-	"proxy/internal/guard":                    "it asks over a client's connection, as that client",
-	"internal/zeroloss/held/list_offsets.go":  "it only reads a client's request",
-	"internal/zeroloss/keeper/topic_names.go": "it asks by id, because only that tells a hidden topic from an unknown one",
-	"internal/logins/trylogin":                "it only wants to know whether a client's connection would get an answer",
-	"internal/logins/usercheck/trial.go":      "it only wants to know whether a client's connection would get an answer",
-	"proxy/front_deletions.go":                "it asks over a client's connection, as that client",
-	"internal/ledger/topic.go":                "it creates the ledger with an admin client, and gets past the cache by asking for rights",
-	"internal/ledger/sync.go":                 "it asks the leaders that the view follows, without a round trip for metadata",
-	"internal/ledger/topic_name.go":           "isEmpty has that admin client, whose cache holds the answer of a moment ago",
+	"internal/kafka/ask":                        "this package",
+	"internal/kafka/logread":                    "it encodes ListOffsets for one broker",
+	"mirror/internal/conns":                     "partitions ask a known leader in a known epoch, over the mirror's own connections",
+	"proxy/internal/virtual":                    "it asks over a client's connection, as that client",
+	"proxy/internal/guard":                      "it asks over a client's connection, as that client",
+	"internal/zeroloss/held/list_offsets.go":    "it only reads a client's request",
+	"internal/zeroloss/enforcer/topic_names.go": "it asks by id, because only that tells a hidden topic from an unknown one",
+	"internal/logins/trylogin":                  "it only wants to know whether a client's connection would get an answer",
+	"internal/logins/usercheck/trial.go":        "it only wants to know whether a client's connection would get an answer",
+	"proxy/front_deletions.go":                  "it asks over a client's connection, as that client",
+	"internal/ledger/topic.go":                  "it creates the ledger with an admin client, and gets past the cache by asking for rights",
+	"internal/ledger/sync.go":                   "it asks the leaders that the view follows, without a round trip for metadata",
+	"internal/ledger/topic_name.go":             "isEmpty has that admin client, whose cache holds the answer of a moment ago",
 }
 
 func TestNobodyElseAsksByHand(t *testing.T) {

@@ -10,9 +10,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/sasl"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -30,7 +30,7 @@ type loginThrottle struct {
 	atOnce  int
 	timeout time.Duration
 	// queue orders the waiting logins. When a login ends, only the holder of queue is woken, instead of thousands of waiters.
-	queue turn.Lock
+	queue ctxsync.Lock
 
 	mu                  sync.Mutex
 	open                map[*loginAttempt]time.Time // logins in progress, with their start times

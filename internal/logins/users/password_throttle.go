@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // One address may try freeGuesses wrong passwords for one user name at once, and then one more in each guessInterval.
@@ -28,9 +28,9 @@ type guessThrottle [4096]guessBucket
 // guessBucket is one token bucket of the [guessThrottle]. It limits the rate of wrong passwords for the pairs of client address and user
 // name that hash to it.
 type guessBucket struct {
-	turn         turn.Lock // turn guards the other fields, and admits the logins in the order of their arrival.
-	refilledAt   time.Time // when the bucket will be full again after the guesses so far
-	recentHashes [4]uint64 // the hashes of the last wrong passwords, newest first
+	turn         ctxsync.Lock // turn guards the other fields, and admits the logins in the order of their arrival.
+	refilledAt   time.Time    // when the bucket will be full again after the guesses so far
+	recentHashes [4]uint64    // the hashes of the last wrong passwords, newest first
 }
 
 // passwordCheck is the result of comparing a login's password with the user's passwords. The [guessThrottle] uses it to decide whether the

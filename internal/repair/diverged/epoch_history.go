@@ -7,7 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 )
 
 // visibleHistory tracks, for each leader epoch, the offset up to which clients could once read a partition. It can prove that a record was
@@ -49,10 +49,10 @@ type epochChange struct {
 	end         int64
 }
 
-func newVisibleHistory(r *ledger.PartitionState, failovers []*rescue.Failover) *visibleHistory {
+func newVisibleHistory(r *ledger.PartitionState, failovers []*restore.Failover) *visibleHistory {
 	b := &visibleHistory{epochEnds: map[int32]int64{}, lastBatches: map[int16]batchPosition{}, epochChanges: map[epochChange]bool{}, state: r, hasFailover: len(failovers) > 0}
 	b.emptied = r.Lineage != "" && (len(r.Past) == 0 || r.Past[0].Lineage != "")
-	var newest *rescue.Failover
+	var newest *restore.Failover
 	for _, s := range failovers {
 		if s.End < 0 {
 			continue

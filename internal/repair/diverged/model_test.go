@@ -10,7 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/test/memlog"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -31,7 +31,7 @@ type world struct {
 	stored  map[int64]*entry // what each physical batch was made from, with the records that it has
 	book    epoch.Book
 	cut     *ledger.Truncation
-	stops   []*rescue.Failover
+	stops   []*restore.Failover
 	shown   map[int64]bool // the live physical batches
 	shadow  map[int64]bool // those that will be
 	zombies []zombie
@@ -286,7 +286,7 @@ func (w *world) failover(level bool) {
 		l = levelled
 	}
 	w.book.Log, w.end = l, l.Open().VStart
-	w.stops = append(w.stops, &rescue.Failover{Span: *l.Open(), End: -1, Log: *l, Lineage: w.book.Self.Lineage})
+	w.stops = append(w.stops, &restore.Failover{Span: *l.Open(), End: -1, Log: *l, Lineage: w.book.Self.Lineage})
 }
 
 // closeNative returns the virtual end that a start finds.

@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
@@ -20,7 +20,7 @@ import (
 // safe for concurrent use.
 type Reader struct {
 	cl        *kgo.Client
-	failovers rescue.Failovers // the stored descriptions of past failovers; nil until they are read
+	failovers restore.Failovers // the stored descriptions of past failovers; nil until they are read
 	connect   Connect
 	sources   map[string]*sourceLookup // by mirror
 }
@@ -166,7 +166,7 @@ func newestState(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger
 func (r *Reader) scan(ctx context.Context, rec *ledger.PartitionState, physical writeback.Log) (*scanResult, error) {
 	id, compacted, err := r.describeTopic(ctx, rec.Topic)
 	if err == nil && r.failovers == nil {
-		r.failovers, err = rescue.ReadFailovers(ctx, r.cl)
+		r.failovers, err = restore.ReadFailovers(ctx, r.cl)
 	}
 	if err != nil {
 		return nil, err

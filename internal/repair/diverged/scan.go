@@ -11,7 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/detach/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
@@ -56,8 +56,8 @@ type scan struct {
 	*scanResult
 	walker      *epoch.Walker
 	clientRange *clientRange
-	failovers   []*rescue.Failover // the failovers that lie after the batches read so far, oldest first
-	open        map[int64][]int    // by producer id: the indexes of the hidden batches whose transaction has no marker yet
+	failovers   []*restore.Failover // the failovers that lie after the batches read so far, oldest first
+	open        map[int64][]int     // by producer id: the indexes of the hidden batches whose transaction has no marker yet
 	err         error
 }
 
@@ -72,7 +72,7 @@ type clientRange struct {
 
 // newScan returns a scan that begins at the start of a partition's log at the broker. failovers are the stored descriptions of the
 // partition's failovers. If compacted is set, the scan tolerates gaps, because the log cleaner may have removed batches.
-func newScan(r *ledger.PartitionState, failovers []*rescue.Failover, compacted bool) *scan {
+func newScan(r *ledger.PartitionState, failovers []*restore.Failover, compacted bool) *scan {
 	// Ignore the log start offset. The ledger has dropped the leader epochs below it, so deleted batches that clients once wrote would
 	// otherwise look truncated.
 	whole := r.Log

@@ -24,11 +24,11 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/internal/control"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -249,7 +249,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 	out := publisher{m: m}
 	var full *snapshot // the last full snapshot, without its measurements
 	for last, changed := (time.Time{}), false; ; {
-		if !turn.Wait(ctx, tick.C) {
+		if !ctxsync.Wait(ctx, tick.C) {
 			return nil
 		}
 		live := liveIDs(m.o.View.Instances(), time.Now())

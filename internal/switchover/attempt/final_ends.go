@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
@@ -21,7 +22,6 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Partition) }
@@ -31,7 +31,7 @@ func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Parti
 type endsReader struct {
 	ends.Reader
 	skipped skippedPartitions
-	once    turn.Once[ends.Cluster]
+	once    ctxsync.Once[ends.Cluster]
 
 	preFence *preFenceEnds      // the earlier reading to reuse; nil if all ends must be read
 	stale    []partkey.Key      // the partitions whose ends may have changed since preFence

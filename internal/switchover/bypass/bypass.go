@@ -22,13 +22,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -60,7 +60,7 @@ type Cluster struct {
 // Detector finds producers that bypass the fronts and write directly to the brokers. It keeps log ends and record counts from one check to
 // the next, to measure the growth of topics. The zero value is ready for use, and is safe for concurrent use.
 type Detector struct {
-	checking turn.Lock
+	checking ctxsync.Lock
 	baseline *baseline
 	found    map[string]time.Time // for each topic, when a producer that bypasses the fronts was last found
 	last     switchover.Gate

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -81,7 +81,7 @@ type Counter struct {
 	h          *switchover.ClusterPart
 	countLocal func(context.Context, epoch.Side) (ledger.Passed, error)
 
-	querying turn.Lock // keeps the queries in order
+	querying ctxsync.Lock // keeps the queries in order
 	last     ledger.QueryID
 }
 
@@ -172,7 +172,7 @@ func (c *Counter) Serve(ctx context.Context) {
 		if failed {
 			backoff.Sleep(ctx, switchover.RetryPause)
 		} else {
-			turn.Wait(ctx, changed)
+			ctxsync.Wait(ctx, changed)
 		}
 	}
 }

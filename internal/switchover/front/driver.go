@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 	"github.com/lockstep-kafka/lockstep/internal/timing"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
@@ -65,7 +65,7 @@ func newDriver(s *Service, mirror string, front switchover.Front, wave bool) *dr
 
 func (d *driver) wake() {
 	for _, c := range d.wakeUps {
-		turn.Wake(c)
+		ctxsync.Wake(c)
 	}
 }
 

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
@@ -61,9 +61,9 @@ type Service struct {
 	// allNames has the names of the drivers, and of the waves that only a ledger lists. Those waves are included because the clients'
 	// location must not depend on one instance's configuration file.
 	allNames        atomic.Pointer[[]string]
-	ledgerWasRead   bool      // the second cluster's ledger had been read at the last updateDrivers
-	sourceOverrides sync.Map  // maps a mirror's name to its [sites.Facts].SourceOverride
-	restartFileLock turn.Lock // serialises the changes of the restart files
+	ledgerWasRead   bool         // the second cluster's ledger had been read at the last updateDrivers
+	sourceOverrides sync.Map     // maps a mirror's name to its [sites.Facts].SourceOverride
+	restartFileLock ctxsync.Lock // serialises the changes of the restart files
 }
 
 func newService(halves [2]*routing.Service, o Options, under func(*Service) rules) *Service {

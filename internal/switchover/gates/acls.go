@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients/capabilities"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
-	"github.com/lockstep-kafka/lockstep/internal/clients/offer"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
@@ -24,7 +24,7 @@ const (
 
 // readACLs returns the set of a cluster's ACLs, or nil if the cluster has no authorizer.
 func (c *cluster) readACLs(ctx context.Context) (rules map[string]bool, err error) {
-	c.offer.Rights, err = offer.ReadRights(ctx, c.cl)
+	c.offer.Rights, err = capabilities.ReadRights(ctx, c.cl)
 	if err != nil || !c.offer.Rights.HasAuthorizer {
 		return nil, err
 	}

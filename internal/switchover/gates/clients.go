@@ -8,8 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/clients/capabilities"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
-	"github.com/lockstep-kafka/lockstep/internal/clients/offer"
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 )
 
@@ -37,7 +37,7 @@ func (c *cluster) setting(ctx context.Context, key string) ([]string, error) {
 }
 
 func (c *cluster) settings(ctx context.Context) (map[string]needs.Setting, error) {
-	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return offer.ReadSettings(ctx, c.cl, c.meta.Brokers) })
+	return c.configs.Get(ctx, func() (map[string]needs.Setting, error) { return capabilities.ReadSettings(ctx, c.cl, c.meta.Brokers) })
 }
 
 func (s *checker) checkSettings(ctx context.Context, f *findings) {
@@ -67,7 +67,7 @@ func (s *checker) checkSafety(ctx context.Context, f *findings) {
 
 	for _, c := range []*cluster{s.src, s.dst} {
 		var err error
-		c.offer.Durability, err = offer.ReadDurability(ctx, c.cl, c.meta.Topics, s.Topic)
+		c.offer.Durability, err = capabilities.ReadDurability(ctx, c.cl, c.meta.Topics, s.Topic)
 		if err != nil {
 			f.requestFailed("how safely the "+c.name+" keeps its topics", err, f.suggestCheck())
 		}

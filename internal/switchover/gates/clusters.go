@@ -13,10 +13,10 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupmove"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // cluster holds the Kafka clients for the source or the destination, and caches that cluster's responses during one run of the gates.
@@ -29,9 +29,9 @@ type cluster struct {
 	meta  kadm.Metadata
 	offer *needs.Offer // what the cluster supports; later gates fill in the rest, each field by only one gate
 
-	configs      turn.Once[map[string]needs.Setting]
-	activeGroups turn.Once[[]groupmove.Group]
-	stable       turn.Once[ask.ListedOffsets]
+	configs      ctxsync.Once[map[string]needs.Setting]
+	activeGroups ctxsync.Once[[]groupmove.Group]
+	stable       ctxsync.Once[ask.ListedOffsets]
 }
 
 func (s *checker) checkSource(ctx context.Context, f *findings) {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 var (
@@ -169,7 +169,7 @@ func await(ctx context.Context, v *ledger.View, topic string) []string {
 					"Lockstep goes on trying to give it the source's, and its log says what is in the way",
 			}
 		}
-		turn.Wait(ctx, changed)
+		ctxsync.Wait(ctx, changed)
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // note holds the state of a topic that was deleted on one cluster. The note's id is the ledger key of the topic's partition 0, so both
@@ -198,7 +198,7 @@ func Drop(ctx context.Context, v *ledger.View, w *ledger.Writer, f Deletion) err
 			}
 			requested = true
 		}
-		if !turn.Wait(ctx, changed) {
+		if !ctxsync.Wait(ctx, changed) {
 			return ctx.Err()
 		}
 	}

@@ -7,10 +7,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -44,7 +44,7 @@ func (s *minDuration) observe(began time.Time) {
 }
 
 // Prefetch starts extra Fetch requests, because a client is waiting for a journal entry. Prefetch doesn't block and takes no lock.
-func (j *Journal) Prefetch() { turn.Wake(j.prefetchWake) }
+func (j *Journal) Prefetch() { ctxsync.Wake(j.prefetchWake) }
 
 // prefetchLoop sends the extra Fetch requests after each call of Prefetch, until ctx ends.
 func (j *Journal) prefetchLoop(ctx context.Context) {

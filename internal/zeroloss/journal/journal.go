@@ -18,10 +18,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
@@ -188,7 +188,7 @@ func (j *Journal) Await(ctx context.Context, done func(*zeroloss.State) bool) er
 		if ok {
 			return nil
 		}
-		if !turn.Wait(ctx, changed) {
+		if !ctxsync.Wait(ctx, changed) {
 			return fmt.Errorf("read the topic %s: %w", Topic, errors.Join(cause, context.Cause(ctx)))
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 )
 
 const (
@@ -138,7 +138,7 @@ func (t *Table) put(b Batch) {
 			delete(t.own, old.Stream)
 		}
 	}
-	turn.Wake(t.changed)
+	ctxsync.Wake(t.changed)
 }
 
 func (t *Table) find(b Batch) []Batch {
@@ -186,7 +186,7 @@ func (t *Table) remove(s Stream, over func(Batch) bool) {
 	if len(t.own[s]) == 0 {
 		delete(t.own, s)
 	}
-	turn.Wake(t.changed)
+	ctxsync.Wake(t.changed)
 }
 
 // End marks the batches of a producer's transaction as ended. arrivedAt is when the EndTxn request arrived, and batches that were sent

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // maxItems is the maximum number of items in one request.
@@ -89,7 +89,7 @@ func (l *Batcher[K, T]) begin(b *batch[T]) (items []T) {
 }
 
 func (b *batch[T]) wait(ctx context.Context) error {
-	turn.Wait(ctx, b.done)
+	ctxsync.Wait(ctx, b.done)
 	if err := ctx.Err(); err != nil { // The item may not have been sent.
 		return err
 	}

@@ -4,13 +4,13 @@ import (
 	"context"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 )
 
 // ResponseCache keeps the newest response to a request that many callers need. Only one caller sends the request at a time. The other
 // callers reuse the response if it is recent enough for them. The zero value is ready for use.
 type ResponseCache[T any] struct {
-	turn      turn.Lock
+	turn      ctxsync.Lock
 	requested time.Time
 	value     T // shared by all callers, so it must not be modified
 	err       error

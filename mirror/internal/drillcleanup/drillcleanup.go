@@ -16,9 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 const (
@@ -83,7 +83,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 			return
 		}
 		if len(notes) == 0 {
-			if !turn.Wait(ctx, changed) {
+			if !ctxsync.Wait(ctx, changed) {
 				return
 			}
 		}

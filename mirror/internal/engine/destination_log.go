@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochrewrite"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
 )
 
 // Reader returns a reader of a partition's log on the destination.
@@ -46,11 +46,11 @@ func (p *Partition) findLastVisible(
 // rewriteStranded writes batches again that the destination has acknowledged under an unexpected leader epoch, because such batches are
 // hidden from clients (H31). It returns nil if there is no such batch. During a rebuild it does nothing, because the old log still has the
 // records.
-func (p *Partition) rewriteStranded(ctx context.Context, k *stranded.Rewriter, rec *ledger.PartitionState, r stranded.LogState) (*stranded.Result, error) {
+func (p *Partition) rewriteStranded(ctx context.Context, k *epochrewrite.Rewriter, rec *ledger.PartitionState, r epochrewrite.LogState) (*epochrewrite.Result, error) {
 	if rec.Shadow != nil {
 		return nil, nil
 	}
-	kept, err := k.Rewrite(ctx, stranded.Deps{
+	kept, err := k.Rewrite(ctx, epochrewrite.Deps{
 		Dest: p.dest, Logger: p.slog, MayMerge: p.pipe.Merges(), Timeout: p.eng.Tuning.ProduceTimeout,
 		Reserve: func(ctx context.Context, gen int16) error {
 			return p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })

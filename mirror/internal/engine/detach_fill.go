@@ -12,13 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/detach/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/topics/trimnote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
@@ -86,7 +86,7 @@ func newFillScheduler(o *FillOptions) *fillScheduler {
 // topicCheck is the cached result of the check that precedes a topic's first fill, shared by the topic's partitions. For a compacted topic,
 // the check is whether the destination allows a fill. For any other topic, the check is whether the source's log has holes.
 type topicCheck struct {
-	turn  turn.Lock
+	turn  ctxsync.Lock
 	at    time.Time
 	found bool
 }
@@ -198,7 +198,7 @@ func (f *fillScheduler) allowed(ctx context.Context, p *Partition) (bool, error)
 	}
 	return f.checkTopic(ctx, p, func() (bool, error) {
 		err := fill.TryPolicy(ctx, f.Dest.For(ctx), p.topic)
-		if trial.Refused(err) {
+		if brokerprobe.Refused(err) {
 			p.slog.Warn("same_offsets can't apply to the topic, because the destination doesn't let its filler be deleted: "+
 				"it is mirrored without a fill, and a detach translates its offsets", "err", err)
 			return false, nil

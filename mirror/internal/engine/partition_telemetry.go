@@ -34,4 +34,5 @@ func (l partitionLogHandler) Handle(ctx context.Context, r slog.Record) error {
 func (l partitionLogHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return l.named().WithAttrs(attrs)
 }
+
 func (l partitionLogHandler) WithGroup(name string) slog.Handler { return l.named().WithGroup(name) }

@@ -10,11 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochrewrite"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // recovering is the state of a partition while the end of the destination's log is uncertain, for example after this instance has taken the
@@ -23,7 +23,7 @@ import (
 type recovering struct {
 	*Partition
 	request  *recoveryRequest
-	stranded stranded.Rewriter
+	stranded epochrewrite.Rewriter
 }
 
 func (p *recovering) next() job { return p.step }
@@ -164,7 +164,7 @@ func (p *recovering) step(ctx context.Context) error {
 	if !r.hasTruncation && !r.hasRestart && r.rebuild == nil {
 		// Batches that the destination has acknowledged under a new leader epoch are hidden, and the source may no longer be available to
 		// send them again. So they are read from the destination's log and written again (H31).
-		kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.LogState{
+		kept, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
 			Log:        l,
 			Leader:     dst,
 			Ends:       ph,
@@ -257,7 +257,7 @@ func (p *recovering) step(ctx context.Context) error {
 	// longer be available to send them again. These records fit the log only if the log is not being truncated, emptied or rebuilt.
 	logContinues := b.Shadow == nil && !r.hasTruncation && !r.hasRestart
 	if !m.Known && logContinues {
-		if err := p.pipe.RestoreTxnBuffer(ctx, window.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
+		if err := p.pipe.RestoreTxnBuffer(ctx, txnbuffer.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
 			p.slog.Warn("the spool can't be read: its records are fetched from the source again", "err", err)
 		}
 	}

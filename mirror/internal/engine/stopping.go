@@ -14,10 +14,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/epochrewrite"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/stranded"
 )
 
 // stopping is the partition state STOPPING, in which a partition fails over: it ends the mirroring and opens the copy for clients' writes.
@@ -49,7 +49,7 @@ type stopping struct {
 	clean          cleanEnd // the log's end for the fast path; zero once the log has been read
 	stateUnwritten bool     // the ledger doesn't say STOPPING yet
 
-	stranded stranded.Rewriter
+	stranded epochrewrite.Rewriter
 	// rewrittenTail is the end of the batches that this failover has written again. If it is set, the pipeline's tail is outdated.
 	rewrittenTail *destlog.Tail
 
@@ -254,7 +254,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 
 	read := st.Read
 	st.Read = nil
-	kept, err := p.rewriteStranded(ctx, &p.stranded, rec, stranded.LogState{
+	kept, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
 		Log:        l,
 		Leader:     dst,
 		Ends:       ph,

@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/spares"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -64,7 +64,7 @@ func (x *localCopy) readSpares(ctx context.Context, r *batchRestorer, from int64
 		return nil, fmt.Errorf("the destination returns no records at offset %d, which the local copy needs", from)
 	}
 	out := map[int64]protocol.Batch{}
-	for raw := range window.Batches(a.RecordBatches) {
+	for raw := range txnbuffer.Batches(a.RecordBatches) {
 		at, ok, err := x.asSpare(raw)
 		if err == nil && ok {
 			b := logread.Header(raw)
@@ -169,7 +169,7 @@ func (x *localCopy) forEachBatch(ctx context.Context, v int64, f func(protocol.B
 // each batch, it stores in openAt whether a transaction is open after the batch.
 func (r *batchRestorer) visibleBatches(records []byte, visible *epoch.Log, from int64, openAt map[int64]bool) (batches []byte, next int64, _ error) {
 	next = from
-	for raw := range window.Batches(records) {
+	for raw := range txnbuffer.Batches(records) {
 		if raw.NextOffset() <= next {
 			continue
 		}

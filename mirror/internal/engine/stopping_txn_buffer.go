@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -28,7 +28,7 @@ func (p *stopping) appendTxnBuffer(ctx context.Context, st *epoch.Stop, rec *led
 	st.Read = nil
 	read.WindowDone = true
 	from := max(read.Recovered.Position, rec.Log.Start)
-	w, err := p.pipe.Leftover(ctx, window.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()}, !p.skipBuffer)
+	w, err := p.pipe.Leftover(ctx, txnbuffer.Start{Offset: from, Floor: from, Epoch: rec.Log.Chain.Truncate(from).Newest()}, !p.skipBuffer)
 	if err != nil {
 		return p.spoolError(err)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
@@ -60,7 +60,7 @@ func (g *groupConfigAPI) readFromSource(ctx context.Context, cl *kgo.Client, kno
 // that have never had a member. On Kafka 4.0, list has to return all existing groups, and can't find a group that has never had a member.
 func (g *groupConfigAPI) list(ctx context.Context, cl *kgo.Client, known Values) (names []string, _ error) {
 	if !g.canList.Load() {
-		switch v, err := trial.VersionsOf(ctx, cl); {
+		switch v, err := brokerprobe.VersionsOf(ctx, cl); {
 		case err != nil || !v.HasGroupConfigs():
 			return nil, err
 		case !v.Supports(kmsg.ListConfigResources, 1):
@@ -86,7 +86,7 @@ func (g *groupConfigAPI) list(ctx context.Context, cl *kgo.Client, known Values)
 }
 
 func (g *groupConfigAPI) readFromDestination(ctx context.Context, cl *kgo.Client, some ...Values) (readResult, error) {
-	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.HasGroupConfigs() {
+	if v, err := brokerprobe.VersionsOf(ctx, cl); err != nil || !v.HasGroupConfigs() {
 		return readResult{}, err
 	}
 	keys := map[string]string{}
@@ -131,7 +131,7 @@ func (*groupConfigAPI) alter(ctx context.Context, cl *kgo.Client, changes map[st
 	if !validateOnly {
 		return topicadmin.Groups.AlterEach(ctx, cl, changes)
 	}
-	switch v, err := trial.VersionsOf(ctx, cl); {
+	switch v, err := brokerprobe.VersionsOf(ctx, cl); {
 	case err != nil:
 		return nil, err
 	case !v.HasGroupConfigs():

@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/logins/principals"
@@ -151,7 +151,7 @@ func (q quotaAPI) readFromSource(ctx context.Context, cl *kgo.Client, _ Values, 
 func (quotaAPI) readFromDestination(ctx context.Context, cl *kgo.Client, _ ...Values) (readResult, error) {
 	resp, err := kmsg.NewPtrDescribeClientQuotasRequest().RequestWith(ctx, cl)
 	if err != nil {
-		if v, failed := trial.VersionsOf(ctx, cl); failed == nil && !v.Supports(kmsg.DescribeClientQuotas, 0) {
+		if v, failed := brokerprobe.VersionsOf(ctx, cl); failed == nil && !v.Supports(kmsg.DescribeClientQuotas, 0) {
 			// The cluster is older than Kafka 2.6.
 			err = errUnsupported
 		}
@@ -167,7 +167,7 @@ func (quotaAPI) readFromDestination(ctx context.Context, cl *kgo.Client, _ ...Va
 			r.values.Put(w.String(), v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64))
 		}
 	}
-	return r, trial.WithBrokerMessage(kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage))
+	return r, brokerprobe.WithBrokerMessage(kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage))
 }
 
 func stringOrEmpty(s *string) string {
@@ -243,7 +243,7 @@ func alterQuotas(ctx context.Context, cl *kgo.Client, changes map[string]topicru
 			for _, part := range e.Entity {
 				w[part.Type] = stringOrEmpty(part.Name)
 			}
-			switch err := trial.WithBrokerMessage(kerr.ErrorForCode(e.ErrorCode), stringOrEmpty(e.ErrorMessage)); {
+			switch err := brokerprobe.WithBrokerMessage(kerr.ErrorForCode(e.ErrorCode), stringOrEmpty(e.ErrorMessage)); {
 			case isPermanent(err):
 				maps.Copy(refused, refuseAll(map[string]topicrules.Plan{w.String(): changes[w.String()]}, err))
 			case err != nil:

@@ -157,8 +157,9 @@ func (*rig) UnsyncedTopics() map[string]bool { return nil }
 func (*part) ReadyForSwitch() bool           { return false }
 
 func (*part) HaltIfCaughtUp(*completenote.SourceEnds, Permit) (done, soon bool) { return false, false }
-func (*part) SwitchProgress() SwitchProgress                                    { return NotComplete }
-func (*part) Stop()                                                             {}
+
+func (*part) SwitchProgress() SwitchProgress { return NotComplete }
+func (*part) Stop()                          {}
 
 func (*rig) AllTopics(context.Context, time.Duration) (*ask.Snapshot, error) {
 	return nil, errors.New("it lists nothing")

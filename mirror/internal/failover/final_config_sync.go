@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 )
 
@@ -26,7 +26,7 @@ const maxMissed = 1000
 
 // finalConfigSync is the state of the last sync of configs, quotas and ACLs before a failover. It makes sure that the sync runs only once.
 type finalConfigSync struct {
-	once    turn.Once[struct{}]
+	once    ctxsync.Once[struct{}]
 	changed bool // A sync has run, and the failover has not checked its partitions since.
 }
 

@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // ProducersNoteFunc is a function that builds the ledger entry with the state of the source's producers when a partition fails over. The
@@ -80,9 +80,9 @@ const (
 type sourceTxnCache struct {
 	s *Mirror
 
-	turn       turn.Lock // guards the fields below, also during the query
-	validUntil time.Time // found is valid for failovers up to this time
-	attempt    int64     // found is also valid for all failovers of this switch attempt, unless attempt is 0
+	turn       ctxsync.Lock // guards the fields below, also during the query
+	validUntil time.Time    // found is valid for failovers up to this time
+	attempt    int64        // found is also valid for all failovers of this switch attempt, unless attempt is 0
 	found      map[int64]*producers.CoordinatorState
 }
 

@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/groups/groupreport"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // lastSyncRequest is a request to copy the group offsets of some partitions one last time, before those partitions fail over. The result is
@@ -63,7 +63,7 @@ func (s *Sync) awaitLastSync(ctx context.Context, x *lastSyncRequest) error {
 	}
 	s.mu.Unlock()
 	for _, wake := range []chan struct{}{s.wake, s.publish} {
-		turn.Wake(wake)
+		ctxsync.Wake(wake)
 	}
 	select {
 	case err := <-x.done:

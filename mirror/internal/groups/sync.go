@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
@@ -95,7 +95,7 @@ type Sync struct {
 	publish     chan struct{} // wakes publishProgress, which then checks whether a switch is FENCED
 	feed        offsetsFeed
 	movedGroups atomic.Pointer[[]string] // the result of Options.MovedGroups before the current sync cycle
-	writing     turn.Lock                // a lock that is held while offsets are committed or deleted
+	writing     ctxsync.Lock             // a lock that is held while offsets are committed or deleted
 	active      active.Set[*Partition]   // the partitions that have work to do; see idle.go
 	hasGroups   atomic.Bool              // the source has selected groups, so other instances need this instance's copy progress
 

@@ -7,14 +7,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 )
 
 // WakeChan is a channel that wakes a background loop, and remembers one pending wake-up. Create it with a capacity of 1.
 type WakeChan chan struct{}
 
 // Wake sends a wake-up, unless one is pending already. It never blocks.
-func (w WakeChan) Wake() { turn.Wake(w) }
+func (w WakeChan) Wake() { ctxsync.Wake(w) }
 
 // Rounds records when a periodic job, such as the topic sync, last ran and with what result. It lets callers wait until the job has
 // finished another run (a round).
@@ -56,7 +56,7 @@ func (r *Rounds) WakeAndWait(ctx context.Context, job WakeChan) error {
 		if !began.Before(called) {
 			return err
 		}
-		if !turn.Wait(ctx, next) {
+		if !ctxsync.Wait(ctx, next) {
 			return ctx.Err()
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // Acquirer makes this instance the writer of the ledger partitions that were assigned to it, by fencing their former writers. Each
@@ -67,7 +67,7 @@ func (t *Acquirer) Begin(ctx context.Context, n int32) {
 		t.mu.Unlock()
 		close(x.done)
 		if ctx.Err() == nil {
-			turn.Wake(t.Acquired)
+			ctxsync.Wake(t.Acquired)
 		}
 	})
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // Group is the consumer group that assigns the ledger's partitions to instances.
@@ -200,7 +200,7 @@ func (w *GroupMember) notifyIfChanged() {
 	w.changed = make(chan struct{})
 }
 
-func (w *GroupMember) requestHeartbeat() { turn.Wake(w.heartbeatNow) }
+func (w *GroupMember) requestHeartbeat() { ctxsync.Wake(w.heartbeatNow) }
 
 // Stay makes Run end without leaving the group, if membership is static. The next GroupMember with the same InstanceID then continues at
 // once.
@@ -439,7 +439,7 @@ func (w *GroupMember) handleFencedInstance(err error) {
 		return
 	}
 	w.log.Warn("group membership replaced; joining again", "group", w.o.group, "err", err)
-	turn.Wake(w.rejoin)
+	ctxsync.Wake(w.rejoin)
 }
 
 func (w *GroupMember) fail(err error) {

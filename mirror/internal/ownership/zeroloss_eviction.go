@@ -16,9 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/clientid"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // Brokers allow no session timeout below 6 s, which is too long when clients wait for a dead instance to be replaced. So with zero loss,
@@ -124,7 +124,7 @@ func (w *GroupMember) runBeats(ctx context.Context, cl *kgo.Client, topic string
 		w.mu.Unlock()
 		select {
 		case <-tick.C:
-			turn.Wake(due)
+			ctxsync.Wake(due)
 		case <-ctx.Done():
 			return
 		}
@@ -155,7 +155,7 @@ func (w *GroupMember) sendBeats(ctx context.Context, due <-chan struct{}, member
 	}
 	b := &beatClient{cl: clients[0], lookupClient: clients[1], group: w.o.group, topic: topic}
 	others := peerTable{}
-	for n, was := int64(1), ""; turn.Wait(ctx, due); n++ {
+	for n, was := int64(1), ""; ctxsync.Wait(ctx, due); n++ {
 		id, generation := member.GroupMetadata()
 		w.mu.Lock()
 		if id != "" && was != "" && id != was { // A member gets a new id only if the group has dropped it.

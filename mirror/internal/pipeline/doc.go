@@ -6,7 +6,7 @@
 // pipelines: fetchers for each source broker, writers for each destination broker, and a few goroutines that re-encode batches. A batch
 // takes these steps:
 //  1. A fetcher reads the batch from the source, and calls handleFetchResponse.
-//  2. If the source has transactions, the batch waits in the transaction buffer (package window). The buffer keeps a batch until its
+//  2. If the source has transactions, the batch waits in the transaction buffer (package txnbuffer). The buffer keeps a batch until its
 //     transaction's marker has arrived and its copy is safe. Batches that wait too long move to the spool, a topic on the destination.
 //  3. The batch enters the pipeline's queue. The recodePool re-encodes or merges the batch if necessary.
 //  4. A writer calls takeBatch, and sends the batch to the destination.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // The isolation level applies to a whole Fetch request. A partition with transactions needs READ_COMMITTED below the last stable offset,
@@ -43,7 +43,7 @@ func (f *fetcher) txnFetchWait(list []fetchPart, wait time.Duration) time.Durati
 		return min(wait, busyWait)
 	}
 	if transactional {
-		return min(wait, window.MaxUnfetchedTime)
+		return min(wait, txnbuffer.MaxUnfetchedTime)
 	}
 	return wait
 }
@@ -63,7 +63,7 @@ type responseEnd struct {
 }
 
 func endOf(a *kmsg.FetchResponseTopicPartition, offset int64) (e responseEnd) {
-	for b := range window.Batches(a.RecordBatches) {
+	for b := range txnbuffer.Batches(a.RecordBatches) {
 		offset = b.NextOffset()
 		e.marker = b.IsControl()
 		e.producer = b.ProducerID()

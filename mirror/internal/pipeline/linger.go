@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -74,7 +74,7 @@ func (p *Pipeline) beginGathering(records []byte) {
 func batchesUpTo(records []byte, end int64) int {
 	const sample = 16
 	var n, base, next int64
-	for b := range window.Batches(records) {
+	for b := range txnbuffer.Batches(records) {
 		if n == 0 {
 			base = b.BaseOffset()
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // Memories is the set of memory budgets for fetched records, with one [Memory] for each priority of partitions. All mirrors of a process
@@ -29,7 +29,7 @@ type Memory struct {
 	Limit int64 // Limit is in bytes. A single response may be larger, and is then admitted when nothing else is counted.
 	// TxnBuffers is a second budget of the same size, for batches that wait for their transactions' markers. If those batches used up the
 	// budget for responses, the markers could never be fetched.
-	TxnBuffers window.Budget
+	TxnBuffers txnbuffer.Budget
 
 	mu      sync.Mutex
 	used    int64

@@ -9,14 +9,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // Options are the settings and callbacks with which the [Pipeline] of one mirrored partition is created.
@@ -175,8 +175,8 @@ func (p *Pipeline) Start(from StartPoint) {
 	p.expected = max(t.P, o.PStart)
 	p.caughtUpBeforeStart = from.CaughtUp
 	p.recent.dropFrom(t.P)
-	p.txns.written = window.Start{}
-	p.txns.safe = window.Start{}
+	p.txns.written = txnbuffer.Start{}
+	p.txns.safe = txnbuffer.Start{}
 	if p.reachedEndAt.IsZero() && !from.CaughtUp.IsZero() {
 		// The partition keeps its precedence under the rate limit when its owner changes.
 		p.reachedEndAt = time.Now()
@@ -263,7 +263,7 @@ func (p *Pipeline) Drain(ctx context.Context) bool {
 	}
 	p.mu.Unlock()
 	if busy {
-		if !turn.Wait(ctx, idle) {
+		if !ctxsync.Wait(ctx, idle) {
 			return false
 		}
 	}

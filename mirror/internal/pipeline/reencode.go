@@ -6,8 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
@@ -92,7 +92,7 @@ func (s *recodePool) work(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		default:
-			turn.Wait(ctx, s.wake)
+			ctxsync.Wait(ctx, s.wake)
 		}
 	}
 }

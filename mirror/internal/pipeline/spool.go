@@ -19,13 +19,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/fault"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/produce"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // The transaction buffer keeps a partition's batches in memory while they wait for the markers of the source's transactions. The spool is a
 // topic on the destination for the batches that don't fit into the buffer, or have waited for long (R4). Each record of the spool is one
-// [window.Entry]. Its key is a spoolKey in JSON, and its value is the source's batches, unchanged.
+// [txnbuffer.Entry]. Its key is a spoolKey in JSON, and its value is the source's batches, unchanged.
 
 const (
 	spoolFormat = 1
@@ -48,7 +48,7 @@ type spoolKey struct {
 	// of the log. Owner counts the writes of the ledger entry, so a later owner of the partition has a higher number.
 	Lineage string `json:"lineage"`
 	Owner   int64  `json:"owner"`
-	window.Entry
+	txnbuffer.Entry
 }
 
 // spoolState tracks one partition of the spool: its start and end offsets, which entries can be deleted, and the back-off after a failed
@@ -276,7 +276,7 @@ func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spo
 }
 
 // load reads a range of batches from the spool back into the transaction buffer.
-func (p *Pipeline) load(ctx context.Context, w *window.TxnBuffer, s window.SpoolRef) error {
+func (p *Pipeline) load(ctx context.Context, w *txnbuffer.TxnBuffer, s txnbuffer.SpoolRef) error {
 	var batches []byte
 	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
 		if key.From == s.From && key.Next == s.Next {
@@ -327,7 +327,7 @@ func (p *Pipeline) loadWanted(ctx context.Context) error {
 
 // RestoreTxnBuffer rebuilds the transaction buffer from the entries that earlier owners of the partition wrote to the spool. It uses the
 // entries beyond at, the end of the destination's log.
-func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at window.Start) error {
+func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at txnbuffer.Start) error {
 	if p.ws.Spools == nil {
 		return nil
 	}
@@ -342,7 +342,7 @@ func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at window.Start) error 
 		}
 		return err
 	})
-	replay := window.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, PreferLongest: promised, NeedsRelease: p.txnsNeedRelease()}
+	replay := txnbuffer.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, PreferLongest: promised, NeedsRelease: p.txnsNeedRelease()}
 	for again := err == nil; again; again = err == nil && replay.Restart() {
 		err = p.replaySpool(ctx, &replay, rec, start, end)
 	}
@@ -364,7 +364,7 @@ func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at window.Start) error 
 }
 
 // replaySpool passes the spool's entries at the offsets [start, end) to replay.
-func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *ledger.PartitionState, start, end int64) (err error) {
+func (p *Pipeline) replaySpool(ctx context.Context, replay *txnbuffer.Replay, rec *ledger.PartitionState, start, end int64) (err error) {
 	const step = 32 // entries that are read within one spoolWait
 	owner := rec.CutAt
 	for from := start; from < end && err == nil; from += step {
@@ -373,7 +373,7 @@ func (p *Pipeline) replaySpool(ctx context.Context, replay *window.Replay, rec *
 			// owner.
 			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Add(key.Entry, at) {
 				owner = key.Owner
-				for b := range window.Batches(key.Batches) {
+				for b := range txnbuffer.Batches(key.Batches) {
 					p.producers.Observe(b)
 				}
 			}

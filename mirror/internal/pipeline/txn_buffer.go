@@ -10,26 +10,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/chunks"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
 // A partition without transactions queues the batches of a Fetch response without copying them. From the first transaction on, the batches
-// go into a transaction buffer (package window) instead. The buffer keeps batches until their transactions have ended, and then releases
+// go into a transaction buffer (package txnbuffer) instead. The buffer keeps batches until their transactions have ended, and then releases
 // the committed batches to the write queue.
 
 // txnState is the part of a partition's mirroring state that deals with the source's transactions: the buffer in which fetched batches wait
 // for their commit or abort markers, and the spool that takes the buffer's overflow.
 type txnState struct {
-	buffer *window.TxnBuffer // nil while the source has no transactions
+	buffer *txnbuffer.TxnBuffer // nil while the source has no transactions
 	// parked is the transaction buffer of the old log, set aside while a compacted partition is rebuilt. A failover abandons the rebuild,
 	// and continues with this buffer.
-	parked *window.TxnBuffer
-	wanted *window.SpoolRef // a range that must be read from the spool before the queue can continue
+	parked *txnbuffer.TxnBuffer
+	wanted *txnbuffer.SpoolRef // a range that must be read from the spool before the queue can continue
 	spool  spoolState
 	// written is where the log ended at the last call of [Pipeline.ConfirmSameLeader], and safe is where the log ended at the call before
 	// that. The buffer keeps the batches above safe. Both fields are zero for a new buffer and after a Start.
-	written, safe window.Start
+	written, safe txnbuffer.Start
 }
 
 // txnBufferIdle is how long after the last transaction a partition drops its transaction buffer.
@@ -44,12 +44,12 @@ func (p *Pipeline) fetchedEnd() int64 {
 }
 
 // setTxnBuffer closes the transaction buffer, and replaces it with w. mu is held.
-func (p *Pipeline) setTxnBuffer(w *window.TxnBuffer) {
+func (p *Pipeline) setTxnBuffer(w *txnbuffer.TxnBuffer) {
 	p.txns.buffer.Close()
 	p.txns.buffer = w
 	p.txns.wanted = nil
-	p.txns.written = window.Start{}
-	p.txns.safe = window.Start{}
+	p.txns.written = txnbuffer.Start{}
+	p.txns.safe = txnbuffer.Start{}
 	p.token++ // A fetch in flight began at the old buffer's end, so its response must be ignored.
 	p.notifyTxnsEnded()
 }
@@ -75,7 +75,7 @@ func (p *Pipeline) unpark() {
 
 // currentTxnBuffer returns the transaction buffer from which the queue is filled, or nil. It first trims the buffer, or drops a buffer that
 // has become unusable. mu is held, and the pipeline is running.
-func (p *Pipeline) currentTxnBuffer() *window.TxnBuffer {
+func (p *Pipeline) currentTxnBuffer() *txnbuffer.TxnBuffer {
 	if p.txns.parked != nil && !p.rebuilding() {
 		p.txns.parked.Close()
 		p.txns.parked = nil
@@ -97,8 +97,8 @@ func (p *Pipeline) currentTxnBuffer() *window.TxnBuffer {
 const unsafeShare = 8
 
 // logEnd returns the acknowledged end of the log. mu is held.
-func (p *Pipeline) logEnd() window.Start {
-	return window.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch}
+func (p *Pipeline) logEnd() txnbuffer.Start {
+	return txnbuffer.Start{Offset: p.tail.Position, Floor: p.tail.VEnd, Epoch: p.tail.Epoch}
 }
 
 // ConfirmSameLeader tells the pipeline that the destination's newest metadata has the same leader epoch as the previous metadata.
@@ -126,7 +126,7 @@ func (p *Pipeline) hasTxnBuffer() bool {
 // hasTxns reports whether a READ_COMMITTED response contains a transactional batch, or shows that a transaction is open right after its
 // last batch.
 func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
-	for b := range window.Batches(a.RecordBatches) {
+	for b := range txnbuffer.Batches(a.RecordBatches) {
 		if b.IsTransactional() {
 			return true
 		}
@@ -139,13 +139,13 @@ func hasTxns(a *kmsg.FetchResponseTopicPartition, offset int64) bool {
 // batches could be used, the result says why. mu is held.
 func (p *Pipeline) addToTxnBuffer(spec fetchSpec, a *kmsg.FetchResponseTopicPartition) chunks.WalkEnd {
 	if p.txns.buffer == nil {
-		start := window.Start{Offset: p.walk.Position, Floor: p.walk.Floor, Epoch: p.walk.Epoch}
-		p.setTxnBuffer(window.New(p.ws.Source.Pool, &p.memory().TxnBuffers, start, !p.walk.Open.MayBeOpen(start.Offset)))
+		start := txnbuffer.Start{Offset: p.walk.Position, Floor: p.walk.Floor, Epoch: p.walk.Epoch}
+		p.setTxnBuffer(txnbuffer.New(p.ws.Source.Pool, &p.memory().TxnBuffers, start, !p.walk.Open.MayBeOpen(start.Offset)))
 	}
 	w, now := p.txns.buffer, p.stats.LastFetch
 	checked := chunks.Cursor{Position: w.End(), Epoch: w.Epoch(), Producers: p.producers}
 	stop := chunks.Walk(&checked, spec.current, a.RecordBatches, nil, func(chunks.Chunk) {})
-	ok := w.Add(window.Response{
+	ok := w.Add(txnbuffer.Response{
 		Records: a.RecordBatches, End: checked.Position, Committed: !spec.uncommitted, Aborted: a.AbortedTransactions,
 		Stable: p.stats.SourceEnd, High: a.HighWatermark, NeedsRelease: p.txnsNeedRelease(), RequestedAt: spec.requestedAt,
 	}, now)
@@ -261,7 +261,7 @@ type Leftover struct {
 // Leftover describes the transaction buffer that continues the log at its end, at. It returns nil if there is no such buffer. If no such
 // buffer is in memory and restore is set, Leftover tries to restore one from the spool. The pipeline must stay halted for as long as the
 // result is used.
-func (p *Pipeline) Leftover(ctx context.Context, at window.Start, restore bool) (*Leftover, error) {
+func (p *Pipeline) Leftover(ctx context.Context, at txnbuffer.Start, restore bool) (*Leftover, error) {
 	p.mu.Lock()
 	if p.txns.parked != nil {
 		p.unpark()

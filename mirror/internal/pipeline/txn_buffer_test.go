@@ -11,7 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // BenchmarkWindow takes an answer of twelve batches of 25 KB into the queue: directly, and as overlapping transactions
@@ -77,7 +77,7 @@ func TestAnOpenTransactionWaitsInTheWindow(t *testing.T) {
 	require.Equal(t, []int64{1, 1, 3}, []int64{s.Tail.Position, s.DurableEnd, s.FetchedEnd})
 
 	p.Halt()
-	left, err := p.Leftover(t.Context(), window.Start{Offset: 1, Floor: 1}, true)
+	left, err := p.Leftover(t.Context(), txnbuffer.Start{Offset: 1, Floor: 1}, true)
 	require.NoError(t, err)
 	require.Equal(t, &Leftover{End: 3, Open: []epoch.Txn{{Producer: 7, First: 1}}, Whole: true}, left)
 	p.Advance(Done{FailedOver: true})

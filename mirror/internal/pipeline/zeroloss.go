@@ -5,7 +5,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/conns"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // Clients of a partition that zero_loss protects wait until their records would survive the loss of the source and of this process. So the
@@ -55,7 +55,7 @@ func (p *Pipeline) spoolDue(now time.Time) bool {
 // trim removes from the transaction buffer the batches that are in the destination's log, unless they are about to be written to the spool.
 // Markers are not copied to the log, so only the spool shows a new owner of the partition how far consumers may have read. trim doesn't
 // wait for a spool that has fallen behind. mu is held.
-func (p *Pipeline) trim(w *window.TxnBuffer, to window.Start) {
+func (p *Pipeline) trim(w *txnbuffer.TxnBuffer, to txnbuffer.Start) {
 	const most = 1 << 20
 	if p.writesThrough() && to.Offset > w.SpooledEnd() && p.spoolErr() == nil {
 		if size := w.Unspooled(); size > 0 && size < most {

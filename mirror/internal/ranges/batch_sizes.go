@@ -1,6 +1,6 @@
 package ranges
 
-import "github.com/lockstep-kafka/lockstep/mirror/internal/window"
+import "github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 
 // batchStats holds moving statistics of the sizes of the batches in a partition's recent Fetch responses. They are used to estimate how
 // many offsets a Fetch of a given size returns.
@@ -20,7 +20,7 @@ const (
 // total size.
 func (s *batchStats) observe(records []byte) (base, next int64, size int) {
 	*s = batchStats{s.batches * decay, s.offsets * decay, s.bytes * decay, s.squares * decay, s.longest * decayMaxima, s.largest * decayMaxima}
-	for b := range window.Batches(records) {
+	for b := range txnbuffer.Batches(records) {
 		if size == 0 {
 			base = b.BaseOffset()
 			next = b.BaseOffset()

@@ -13,7 +13,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -138,7 +138,7 @@ func (p *Plan) After(r *Range) *Range {
 // the records of the first range.
 func Adjoins(before, records []byte) bool {
 	var last protocol.Batch
-	for b := range window.Batches(before) {
+	for b := range txnbuffer.Batches(before) {
 		last = b
 	}
 	return Continues(records, last.NextOffset(), last.PartitionLeaderEpoch())
@@ -148,7 +148,7 @@ func Adjoins(before, records []byte) bool {
 // log has that epoch at or beyond position, it also has the same records before position (KIP-101, M33). A broker makes the same check for
 // a Fetch with a LastFetchedEpoch.
 func Continues(records []byte, position int64, epoch int32) bool {
-	for b := range window.Batches(records) {
+	for b := range txnbuffer.Batches(records) {
 		if b.NextOffset() >= position {
 			return b.PartitionLeaderEpoch() == epoch
 		}

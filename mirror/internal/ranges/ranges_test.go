@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/lockstep-kafka/lockstep/mirror/internal/batchtest"
-	"github.com/lockstep-kafka/lockstep/mirror/internal/window"
+	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
 // log answers as a broker does: from the batch that has the offset or follows it, with the first batch whole and the last cut off.
@@ -52,7 +52,7 @@ func (l *log) read(t *testing.T, rnd *rand.Rand) (taken []int64, waste float64) 
 	var position int64
 	for fetched := 0; ; {
 		for r := p.Take(position); r != nil; r = p.Take(position) {
-			for b := range window.Batches(answers[r]) {
+			for b := range txnbuffer.Batches(answers[r]) {
 				if b.NextOffset() > position {
 					position, taken = b.NextOffset(), append(taken, b.NextOffset())
 				}

@@ -17,9 +17,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -102,7 +102,7 @@ func (a *Admin) configure(ctx context.Context, w Spec, d *Topic) (*Topic, error)
 	d.Refused, err = a.apply(ctx, w, plan)
 
 	both := plan.Alter["cleanup.policy"]
-	refusedUncompacted := trial.Refused(err) && !d.Configs.Compacted()
+	refusedUncompacted := brokerprobe.Refused(err) && !d.Configs.Compacted()
 	if refusedUncompacted && strings.Contains(both, "compact") && strings.Contains(both, "delete") {
 		// Confluent Cloud doesn't let cleanup.policy change directly from delete to compact and delete. The policy must be set to compact
 		// first.
@@ -135,7 +135,7 @@ func (a *Admin) ensureNew(ctx context.Context, w Spec) (*Topic, error) {
 	if partial {
 		cs, err = a.create(ctx, w, rf, required.Alter)
 	}
-	if trial.Refused(err) {
+	if brokerprobe.Refused(err) {
 		if least := required.WithoutInherited(InheritedConfigs(ctx, a.dst, w.Topic)); len(least.Alter) < len(required.Alter) {
 			partial = true
 			cs, err = a.create(ctx, w, rf, least.Alter)
@@ -190,7 +190,7 @@ func (a *Admin) apply(ctx context.Context, w Spec, plan topicrules.Plan) (refuse
 
 // RefusedConfig reports whether err means that the destination has permanently refused a config.
 func RefusedConfig(err error) bool {
-	return trial.Refused(err) || errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
+	return brokerprobe.Refused(err) || errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
 }
 
 // Lookup returns the destination's topic, or nil if it does not exist.

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicadmin"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
@@ -261,7 +261,7 @@ func (s *Syncer) guardConfigs(ctx context.Context) {
 	tick := time.NewTicker(GuardInterval)
 	defer tick.Stop()
 	for {
-		if !turn.Wait(ctx, tick.C) {
+		if !ctxsync.Wait(ctx, tick.C) {
 			return
 		}
 		fits := map[string]configSync{}

@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/jobs"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/ownership"
 )
@@ -55,7 +55,7 @@ type Local struct {
 	syncers   []*Syncer
 	polled    atomic.Pointer[Listing] // the destination's latest metadata, until reconcileLoop consumes it
 	wake      jobs.WakeChan
-	noteLocks [ledger.Partitions]turn.Lock // serialise replaceNote, one lock for each ledger partition
+	noteLocks [ledger.Partitions]ctxsync.Lock // serialise replaceNote, one lock for each ledger partition
 }
 
 const (
@@ -176,7 +176,7 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 	}
 	ctx, cancel := context.WithTimeout(ctx, SyncTimeout)
 	defer cancel()
-	var fetched turn.Once[brokerListings]
+	var fetched ctxsync.Once[brokerListings]
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentTopics)
 	for _, l := range work {

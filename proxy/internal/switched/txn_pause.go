@@ -9,9 +9,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
@@ -49,7 +49,7 @@ func PeekTxnID(start []byte) (id string, ok bool) {
 type TxnPause struct {
 	Coordinators
 
-	turn     turn.Lock
+	turn     ctxsync.Lock
 	open     []string // transactional ids that have an open transaction
 	listedAt time.Time
 }

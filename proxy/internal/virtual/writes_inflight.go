@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/lockstep-kafka/lockstep/internal/turn"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 )
 
 // inflightWrites tracks the clients' writes to mirror topics that are in flight, so that a failback can wait for them to end (H10). A write
@@ -68,7 +68,7 @@ func (w *inflightWrites) drain(ctx context.Context) error {
 	wait := slices.Clone(w.groups[:len(w.groups)-1])
 	w.mu.Unlock()
 	for _, g := range wait {
-		if !turn.Wait(ctx, g.empty) {
+		if !ctxsync.Wait(ctx, g.empty) {
 			return fmt.Errorf("client writes to mirror topics are not answered yet: %w", context.Cause(ctx))
 		}
 	}

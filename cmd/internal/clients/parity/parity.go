@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -134,7 +134,7 @@ func (c Clusters) compareGroupDefaults(ctx context.Context, r *needs.Comparison)
 // readGroupDefaults returns the configs that a group gets from the brokers' defaults. It returns nil if the brokers refuse the request,
 // because the comparison of the groups' own configs already reports missing rights.
 func readGroupDefaults(ctx context.Context, cl *kgo.Client, group string) (map[string]string, error) {
-	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.HasGroupConfigs() || group == "" {
+	if v, err := brokerprobe.VersionsOf(ctx, cl); err != nil || !v.HasGroupConfigs() || group == "" {
 		return nil, err
 	}
 	all, err := ask.Describe(ctx, cl, kmsg.ConfigResourceTypeGroupConfig, group)

@@ -16,7 +16,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -126,7 +126,7 @@ func (c Clusters) handleListError(r *needs.Comparison, role string, err error) e
 
 // listSCRAMUsers returns the SCRAM mechanisms of each user of a cluster.
 func listSCRAMUsers(ctx context.Context, cl *kgo.Client) (map[string][]string, error) {
-	if v, err := trial.VersionsOf(ctx, cl); err != nil || !v.Supports(kmsg.DescribeUserSCRAMCredentials, 0) {
+	if v, err := brokerprobe.VersionsOf(ctx, cl); err != nil || !v.Supports(kmsg.DescribeUserSCRAMCredentials, 0) {
 		return nil, cmp.Or(err, errNoSCRAM)
 	}
 	described, err := kadm.NewClient(cl).DescribeUserSCRAMs(ctx)

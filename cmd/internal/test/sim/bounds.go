@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // This file checks each bound on the loss that a verdict shows against the clusters' disks, whatever the verdict's state. A record that one
@@ -31,7 +31,7 @@ func (v verdict) ago(seconds float64) time.Time {
 // boundsChecker holds the state with which the simulation checks a verdict's bounds on data loss against the clusters' disks. The embedded
 // Turn is the lock for all fields.
 type boundsChecker struct {
-	turn.Lock
+	ctxsync.Lock
 	acksLoaded  int     // how many of the acknowledged writes have been added to unconfirmed so far
 	unconfirmed []write // acknowledged writes that have not been found on both clusters yet
 	disks       map[diskKey]*diskContents

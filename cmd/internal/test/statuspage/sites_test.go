@@ -27,7 +27,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/relay"
 	"github.com/lockstep-kafka/lockstep/internal/test/testbrowser"
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
-	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 )
 
 // siteNet reaches the other site's broker through a link.
@@ -230,7 +230,7 @@ func TestProtectedTopicsAreNamed(t *testing.T) {
 	o.Shows(".trouble[data-kind=held] code", "lockstep lift")
 	api, err := admin.NewClient(network.OS{}, primary.admin, "")
 	require.NoError(t, err)
-	require.NoError(t, api.Post(t.Context(), keeper.PathLift, keeper.LiftRequest{}, new(keeper.LiftReport)))
+	require.NoError(t, api.Post(t.Context(), enforcer.PathLift, enforcer.LiftRequest{}, new(enforcer.LiftReport)))
 	o.Shows(line, `^Zero loss: no topic is protected now\.$`)
 	o.Shows(badge, "^Not protected$")
 

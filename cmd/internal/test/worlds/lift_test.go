@@ -11,7 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/estate"
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
-	"github.com/lockstep-kafka/lockstep/internal/zeroloss/keeper"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 )
 
 // says runs a command, and returns its output as one line.
@@ -49,10 +49,10 @@ func TestALiftIsNotAFailover(t *testing.T) {
 
 func TestALiftLastsThroughMaintenance(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
-		var r keeper.LiftReport
+		var r enforcer.LiftReport
 		require.NoError(s, json.Unmarshal([]byte(s.run(standby, "lift --for 1h --json")), &r))
 		until := r.Clusters[0].Until
-		require.Equal(s, []keeper.LiftedCluster{
+		require.Equal(s, []enforcer.LiftedCluster{
 			{Name: primary, Lifted: true, Until: until, Other: standby, OtherResponds: true},
 		}, r.Clusters)
 		require.WithinDuration(s, time.Now().Add(time.Hour), until, time.Second)

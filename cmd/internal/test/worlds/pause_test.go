@@ -24,10 +24,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/cli"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/plot"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/world"
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 	"github.com/lockstep-kafka/lockstep/internal/test/simnet"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // These tests count what a switch does while its front is shut. In virtual time the counts don't depend on the machine.
@@ -170,7 +170,7 @@ func (s *twoParts) count(cluster string, r kmsg.Request) {
 		}
 	}
 	if r, ok := r.(*kmsg.ProduceRequest); ok && bytes.Contains(r.Topics[0].Partitions[0].Records, []byte("switch prepared")) {
-		turn.Wake(s.surveyed)
+		ctxsync.Wake(s.surveyed)
 	}
 	if !s.shut {
 		return

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 )
 
 // afterSurvey calls f when the next attempt has read the ends, and is about to prepare its stops.
@@ -27,7 +27,7 @@ func (s *twoParts) afterSurvey(f func() error) (wait func()) {
 	s.surveyed = surveyed
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if turn.Wait(s.Context(), surveyed) {
+		if ctxsync.Wait(s.Context(), surveyed) {
 			assert.NoError(s, f())
 		}
 	})

@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/clients/parity"
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/clients/capabilities"
 	"github.com/lockstep-kafka/lockstep/internal/clients/neednote"
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
-	"github.com/lockstep-kafka/lockstep/internal/clients/offer"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -84,10 +84,10 @@ func (k *checker) readOffer(ctx context.Context, both parity.Clusters, role stri
 		}
 	}
 	o := both.Offer(role, all.Metadata, apis)
-	o.Settings, err = offer.ReadSettings(ctx, s.cl, all.Brokers)
+	o.Settings, err = capabilities.ReadSettings(ctx, s.cl, all.Brokers)
 	unknown("which limits the brokers of the "+role+" set for clients", err)
-	o.Durability, err = offer.ReadDurability(ctx, s.cl, all.Topics, selected)
+	o.Durability, err = capabilities.ReadDurability(ctx, s.cl, all.Topics, selected)
 	unknown("how safely the "+role+" keeps its topics", err)
-	o.Rights, _ = offer.ReadRights(ctx, s.cl) // The comparison of users needs the same right, and reports it if it is missing.
+	o.Rights, _ = capabilities.ReadRights(ctx, s.cl) // The comparison of users needs the same right, and reports it if it is missing.
 	return o
 }

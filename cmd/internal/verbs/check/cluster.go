@@ -11,7 +11,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
 // apiRequirement is the lowest version of one Kafka API that a broker should support for Lockstep. A broker without that version either
@@ -39,7 +39,7 @@ var sourceAPIs = []apiRequirement{
 func (k *checker) checkVersions(ctx context.Context, s *checkedCluster, needs []apiRequirement) {
 	guesses := map[string][]int32{}
 	for _, b := range s.meta.Brokers {
-		v, err := trial.VersionsOf(ctx, s.cl.Broker(int(b.NodeID)))
+		v, err := brokerprobe.VersionsOf(ctx, s.cl.Broker(int(b.NodeID)))
 		if err != nil {
 			k.add(Fail, s.where, "broker", "broker %d at %s:%d can't be used, though it is advertised: %v",
 				b.NodeID, b.Host, b.Port, withRemedy(err))

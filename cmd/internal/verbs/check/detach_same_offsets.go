@@ -16,9 +16,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/cost"
 	"github.com/lockstep-kafka/lockstep/internal/detach/fill"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
@@ -44,7 +44,7 @@ func (k *checker) checkSameOffsets(
 	toFill, unfilled := partitionsToFill(view, selected)
 	compacted, failure := compactOnlyTopics(ctx, src, append(toFill.Topics(), unfilled...))
 	err = cmp.Or(err, failure)
-	if refusal := tryFillPolicy(ctx, m, dst, len(compacted)); trial.Refused(refusal) {
+	if refusal := tryFillPolicy(ctx, m, dst, len(compacted)); brokerprobe.Refused(refusal) {
 		k.add(Warn, m.Name, what, "it can't apply to %s, such as %s, because the destination doesn't let their filler be deleted. "+
 			"They are mirrored without a fill, and a detach translates their offsets, as docs/how-to/detach.md says: %v",
 			plural.Of(len(compacted), "compacted topic"), compacted[0], refusal)

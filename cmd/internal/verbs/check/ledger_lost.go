@@ -3,7 +3,7 @@ package check
 import (
 	"context"
 
-	"github.com/lockstep-kafka/lockstep/internal/ledger/rescue"
+	"github.com/lockstep-kafka/lockstep/internal/ledger/restore"
 	"github.com/lockstep-kafka/lockstep/internal/network/transit"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -15,7 +15,7 @@ func (k *checker) checkLostLedger(ctx context.Context, s *checkedCluster) {
 	defer cancel()
 	view, err := s.loadLedger(ctx)
 	if err == nil {
-		k.lostLedgerTopics, err = rescue.Lost(ctx, s.cl, view)
+		k.lostLedgerTopics, err = restore.Lost(ctx, s.cl, view)
 	}
 	if err != nil {
 		k.add(Warn, s.where, "lost ledger",

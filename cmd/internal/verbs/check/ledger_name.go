@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
@@ -40,9 +40,9 @@ func (k *checker) checkLedgerName(ctx context.Context, s *checkedCluster, at led
 	}
 	switch {
 	case errors.Is(err, kerr.TopicAuthorizationFailed),
-		stops.Err == nil && trial.Lacking(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
+		stops.Err == nil && brokerprobe.Lacking(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
 		k.add(Warn, s.where, "rights", "the user needs %s, and lacks some of that, %s", rights.FailoverBackup(), harm)
-	case trial.Refused(err):
+	case brokerprobe.Refused(err):
 		k.add(Warn, s.where, "ledger", "the brokers refuse the topic %s, %s: %v", stops.Name, harm, err)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/cmd/internal/verbs/rights"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -59,7 +59,7 @@ func (k *checker) checkSpoolRights(ctx context.Context, s *checkedCluster) {
 	switch err := mirror.TrySpool(ctx, s.adm); {
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
 		lacks = append(lacks, "CREATE")
-	case trial.Refused(err):
+	case brokerprobe.Refused(err):
 		k.add(Warn, s.where, "spool",
 			"the brokers refuse to create the spool topic, so a failover may lose records that wait for an open transaction: %v", err)
 	}
@@ -68,7 +68,7 @@ func (k *checker) checkSpoolRights(ctx context.Context, s *checkedCluster) {
 	}
 	all, _ := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, s.cl) // other checks report a cluster that doesn't respond
 	for _, t := range all.Topics.Sorted() {
-		l := trial.Lacking(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
+		l := brokerprobe.Lacking(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
 		if l != "" && strings.HasPrefix(t.Topic, prefix) {
 			lacks = append(lacks, l)
 			break
@@ -82,11 +82,11 @@ func (k *checker) checkSpoolRights(ctx context.Context, s *checkedCluster) {
 }
 
 func tryInstancesGroup(ctx context.Context, s *checkedCluster) error {
-	return trial.Group(ctx, s.cl, mirror.Group)
+	return brokerprobe.Group(ctx, s.cl, mirror.Group)
 }
 
 func tryLedgerTxn(ctx context.Context, s *checkedCluster) error {
-	return trial.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")
+	return brokerprobe.Transaction(ctx, s.cl, ledger.TransactionalIDPrefix+"check")
 }
 
 // checkLedgerTopic checks the ledger's topic and the user's rights on it. If the topic doesn't exist yet, checkLedgerTopic checks that it
@@ -128,7 +128,7 @@ func (k *checker) checkLedgerTopic(ctx context.Context, s *checkedCluster) error
 			break
 		}
 	}
-	lack := trial.Lacking(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
+	lack := brokerprobe.Lacking(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
 	if lack != "" {
 		return fmt.Errorf("%w: it lacks %s on topic %s", kerr.TopicAuthorizationFailed, lack, at.Name)
 	}

@@ -13,9 +13,9 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -52,12 +52,12 @@ func (k *checker) checkTopics(
 			k.add(Fail, m.Name, "topics", "topic %s can't be used: %v", name, t.Err)
 			continue
 		}
-		if l := trial.Lacking(t, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs); l != "" {
+		if l := brokerprobe.Lacking(t, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs); l != "" {
 			bad++
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source: add the ACLs", l, name)
 			continue
 		}
-		l := trial.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
+		l := brokerprobe.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
 		if l != "" && k.c.TwoWay() {
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs",
 				l, name)
@@ -149,7 +149,7 @@ func (k *checker) checkExistingTopics(ctx context.Context, m *config.Mirror, src
 			continue
 		}
 		found = append(found, name)
-		if l := trial.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe); l != "" {
+		if l := brokerprobe.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe); l != "" {
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the destination: add the ACLs", l, name)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/epoch"
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
@@ -73,7 +73,7 @@ func (k *checker) checkPolicies(
 	dispensable := map[string]bool{}
 	for name, err := range mirror.TryTopics(ctx, dst.adm, filter, m.MinCompactionLag.Std(), int16(m.ReplicationFactor), absent) {
 		topics[err.Error()] = append(topics[err.Error()], name)
-		dispensable[err.Error()] = errors.Is(err, trial.ErrDispensable)
+		dispensable[err.Error()] = errors.Is(err, brokerprobe.ErrDispensable)
 	}
 	for _, why := range slices.Sorted(maps.Keys(topics)) {
 		slices.Sort(topics[why])
@@ -86,7 +86,7 @@ func (k *checker) checkPolicies(
 			topics[why], why)
 	}
 	slices.Sort(compacted)
-	if len(compacted) > 0 && trial.Refused(k.cleanerRefusal) {
+	if len(compacted) > 0 && brokerprobe.Refused(k.cleanerRefusal) {
 		k.add(Warn, m.Name, "cleaner", "%v are compacted, and can't be rebuilt after a truncation while they are mirrored, "+
 			"because the brokers don't let their cleaner be switched off. A failover still works: %v", compacted, k.cleanerRefusal)
 	}

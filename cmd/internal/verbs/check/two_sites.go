@@ -10,7 +10,7 @@ import (
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
 	"github.com/lockstep-kafka/lockstep/internal/cost"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 	"github.com/lockstep-kafka/lockstep/mirror"
@@ -116,7 +116,7 @@ func (k *checker) sourceIsCopy(topic string) bool {
 
 // CanHoldCopies reports whether a cluster's Kafka version is new enough for the cluster to be a destination.
 func CanHoldCopies(ctx context.Context, cl kmsg.Requestor) (bool, error) {
-	v, err := trial.VersionsOf(ctx, cl)
+	v, err := brokerprobe.VersionsOf(ctx, cl)
 	if err != nil {
 		return false, fmt.Errorf("ask for its API versions: %w", err)
 	}

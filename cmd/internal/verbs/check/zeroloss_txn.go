@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/config"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
 // checkZeroLossTransactions reports brokers that are too old for zero_loss.transactions, because no transaction could end at such a broker.
@@ -17,7 +17,7 @@ func (k *checker) checkZeroLossTransactions(ctx context.Context, m *config.Mirro
 	for _, s := range []*checkedCluster{src, dst} {
 		for i := 0; s != nil && i < len(s.meta.Brokers); i++ {
 			id := s.meta.Brokers[i].NodeID
-			v, err := trial.VersionsOf(ctx, s.cl.Broker(int(id))) // another check reports a broker that doesn't respond
+			v, err := brokerprobe.VersionsOf(ctx, s.cl.Broker(int(id))) // another check reports a broker that doesn't respond
 			if err == nil && !v.Supports(kmsg.DescribeTransactions, 0) {
 				fit = false
 				k.add(Fail, s.where, what, "no transaction could end at broker %d: zero_loss.transactions needs Kafka 3.0 or later", id)

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/lockstep-kafka/lockstep/internal/kafka/ask"
-	"github.com/lockstep-kafka/lockstep/internal/kafka/trial"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
 // Enforced reports whether a cluster has an authorizer.
@@ -101,11 +101,11 @@ func (g Grant) sampleName() string {
 func tryGrant(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, err error) {
 	switch {
 	case g.Kind == Transaction:
-		err = trial.Transaction(ctx, broker, g.sampleName())
+		err = brokerprobe.Transaction(ctx, broker, g.sampleName())
 	case slices.Contains(g.Operations, "DescribeConfigs"):
-		err = trial.GroupConfigs(ctx, broker, g.sampleName(), slices.Contains(g.Operations, "AlterConfigs"))
+		err = brokerprobe.GroupConfigs(ctx, broker, g.sampleName(), slices.Contains(g.Operations, "AlterConfigs"))
 	default:
-		err = trial.Group(ctx, broker, g.sampleName())
+		err = brokerprobe.Group(ctx, broker, g.sampleName())
 	}
 
 	// All includes Delete, which is tested by deleting a group. That is safe for a grant on a prefix, because its sample name is made up.

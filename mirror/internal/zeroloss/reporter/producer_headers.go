@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 	"github.com/lockstep-kafka/lockstep/internal/producers"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
@@ -39,7 +39,7 @@ func (r *Reporter) Written(k partkey.Key, history string) (all producers.Set) {
 // ctx ends.
 func (r *Reporter) sendHeaders(ctx context.Context) {
 	var ahead *journal.AheadWriter
-	for turn.Wait(ctx, r.observedWake) {
+	for ctxsync.Wait(ctx, r.observedWake) {
 		parts, reports := r.unsentHeaders()
 		var err error
 		if ahead == nil {

@@ -16,9 +16,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lockstep-kafka/lockstep/internal/ctxsync"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
-	"github.com/lockstep-kafka/lockstep/internal/turn"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/priority"
@@ -166,7 +166,7 @@ func (r *Reporter) followJournal(ctx context.Context) {
 	for swept := (<-chan struct{})(nil); ctx.Err() == nil; {
 		controlChanged := r.o.Journal.ControlChanged()
 		if r.o.Journal.Position() == 0 && len(parts) == 0 {
-			turn.Wait(ctx, controlChanged)
+			ctxsync.Wait(ctx, controlChanged)
 			continue
 		}
 		looked = r.discoverRequested(looked)

@@ -1,0 +1,204 @@
+package restore
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/network/transit"
+)
+
+const (
+	// detachCheckInterval is how often a failoverWriter checks for detached topics. It must poll, because a detach doesn't show in a
+	// partition's state in the ledger.
+	detachCheckInterval = 2 * time.Second
+	// ioTimeout limits one read or write of the failovers' descriptions. shutdownTimeout limits the last write before an instance shuts
+	// down.
+	ioTimeout, shutdownTimeout = 30 * time.Second, 2 * time.Second
+)
+
+// failoverWriter is the background task that watches the ledger, and writes a description of each failover to a backup topic. A lost ledger
+// can be rebuilt from these descriptions.
+type failoverWriter struct {
+	Destination
+	failovers Failovers
+	pending   pendingWrites
+	ids       map[string]ledger.ID // the ids of the topics that have descriptions, by name
+	detached  map[string]bool      // detached topics
+	loaded    bool                 // whether failovers includes the descriptions that were already stored in the topic
+}
+
+// BackUpFailovers copies into a second topic how the offsets and epochs of each failed-over partition map to the brokers', so that a lost
+// ledger can be rebuilt. It runs until ctx ends, and keeps watching the ledger while it writes, so that it misses no failover.
+//
+// s.View must be ready. rf is the replication factor with which the topic is created.
+func (s Destination) BackUpFailovers(ctx context.Context, rf int, log *slog.Logger) {
+	k := &failoverWriter{Destination: s, failovers: Failovers{}, pending: pendingWrites{}, ids: map[string]ledger.ID{}, detached: map[string]bool{}}
+	feed := s.View.NewChangeFeed()
+	defer feed.Close()
+	k.updateAll()
+	tick := time.NewTicker(detachCheckInterval)
+	defer tick.Stop()
+	var working chan func() error // receives a function that applies the result of the running job
+	var pause <-chan time.Time
+	var creating sync.WaitGroup
+	defer creating.Wait()
+	creating.Go(func() { s.createTopicEarly(ctx, rf) })
+	failing := false
+	for pauses := backoff.New(200*time.Millisecond, time.Minute); ; {
+		// Only one background job runs at a time, and no job runs during the pause after a failure. The first job reads the descriptions
+		// that the topic already contains. Later jobs write the descriptions in k.pending.
+		idle := working == nil && pause == nil
+		if idle && (!k.loaded || len(k.pending) > 0) {
+			working = k.startJob(ctx, rf)
+		}
+		select {
+		case <-feed.Wake():
+			feed.Take(k.update)
+		case <-tick.C:
+			k.updateDetached()
+		case <-pause:
+			pause = nil
+		case finish := <-working:
+			working = nil
+			err := finish()
+			failing = err != nil && ctx.Err() == nil
+			if !failing {
+				pauses = backoff.New(200*time.Millisecond, time.Minute)
+				break
+			}
+			wait := pauses.Next()
+			pause = time.After(wait)
+			if wait > time.Second && len(k.pending) > 0 {
+				log.Warn("failovers are not described outside the ledger yet, so their topics could not be rebuilt if it were lost",
+					"err", err, "retry_in", wait)
+			}
+		case <-ctx.Done():
+			if working != nil {
+				_ = (<-working)() // Whatever the job has not written stays in k.pending.
+			}
+			feed.Take(k.update)
+			k.updateDetached()
+			if !failing {
+				last, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+				_ = k.pending.write(last, s.Client, rf) // If this write fails, the next instance writes the descriptions.
+				cancel()
+			}
+			return
+		}
+	}
+}
+
+// createTopicEarly creates the topic for the failovers' descriptions when a switch to this cluster begins. The brokers then need not create
+// the topic while producers wait.
+func (s Destination) createTopicEarly(ctx context.Context, rf int) {
+	coming := func(mirror string) bool {
+		c := s.View.ClientLocation(mirror)
+		return c.Moving && !c.OnThisCluster && !c.Lost
+	}
+	if s.View.UntilSwitch(ctx, func() bool { return slices.ContainsFunc(s.View.SwitchedMirrors(), coming) }) {
+		ctx, cancel := context.WithTimeout(ctx, ioTimeout)
+		defer cancel()
+		// After an error, the first write tries again, and reports the problem.
+		_ = ledger.EnsureNamed(ctx, kadm.NewClient(s.Client), ledger.FailoversTopic, rf)
+	}
+}
+
+// startJob reads the stored descriptions, or writes the pending ones, in the background. The caller must receive a function from the
+// returned channel, and call it to apply the result.
+func (k *failoverWriter) startJob(ctx context.Context, rf int) chan func() error {
+	done := make(chan func() error, 1)
+	load := !k.loaded
+	some := maps.Clone(k.pending)
+	go func() {
+		ctx, cancel := transit.WithTimeout(ctx, ioTimeout, k.Client)
+		defer cancel()
+		if load {
+			stored, err := ReadFailovers(ctx, k.Client)
+			done <- func() error {
+				if err == nil {
+					k.merge(stored)
+				}
+				return err
+			}
+			return
+		}
+		err := some.write(ctx, k.Client, rf)
+		done <- func() error {
+			maps.DeleteFunc(k.pending, func(key string, s *Failover) bool {
+				written, ok := some[key]
+				return err == nil && ok && written == s
+			})
+			return err
+		}
+	}()
+	return done
+}
+
+// merge adds the descriptions that were read from the topic, so that they are not written again.
+func (k *failoverWriter) merge(stored Failovers) {
+	for _, s := range slices.Concat(slices.Collect(maps.Values(stored))...) {
+		if own := k.pending[s.key()]; own == nil || own.End < 0 || s.End >= 0 {
+			k.failovers.put(s)
+			delete(k.pending, s.key())
+		}
+	}
+	k.loaded = true
+	k.updateAll()
+}
+
+func (k *failoverWriter) updateAll() {
+	k.View.Each(func(p *ledger.Partition) { k.update(p.Topic, p.Partition, p) })
+}
+
+// update brings a partition's descriptions up to date with p, its newest snapshot from the ledger. p is nil if the partition's state was
+// deleted from the ledger.
+func (k *failoverWriter) update(topic string, partition int32, p *ledger.Partition) {
+	if p != nil && p.Record == nil {
+		return // The partition's state is lost or unreadable. The descriptions are kept, because they may be all that is left.
+	}
+	if was, ok := k.ids[topic]; ok && (p == nil || p.Record.TopicID != was) {
+		k.failovers.drop(partitionID{was, partition}, k.pending)
+	}
+	if p == nil {
+		return
+	}
+	at := partitionID{p.Record.TopicID, partition}
+	if k.isDetached(topic) {
+		k.detached[topic] = true
+		k.failovers.drop(at, k.pending)
+		return
+	}
+
+	k.failovers.update(p.Record, k.pending)
+	if k.failovers[at] != nil {
+		k.ids[topic] = at.topic
+	}
+}
+
+// isDetached reports whether a topic is detached so that Lockstep no longer serves it. A rebuild of the ledger must not restore the old
+// offsets of such a topic.
+func (k *failoverWriter) isDetached(topic string) bool {
+	d := k.View.Detachment(topic)
+	return d.Step == ledger.Detached && !d.KeepsOffsets()
+}
+
+// updateDetached updates the descriptions of the topics that were detached or attached again since the last check.
+func (k *failoverWriter) updateDetached() {
+	if !k.View.AnyDetached() && len(k.detached) == 0 {
+		return
+	}
+	for topic := range k.View.Topics() {
+		if now := k.isDetached(topic); now != k.detached[topic] {
+			delete(k.detached, topic)
+			k.View.EachOf(topic, func(p *ledger.Partition) { k.update(topic, p.Partition, p) })
+		}
+	}
+}

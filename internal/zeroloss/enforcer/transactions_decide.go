@@ -1,0 +1,189 @@
+package enforcer
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
+	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
+	"github.com/lockstep-kafka/lockstep/internal/ledger"
+	"github.com/lockstep-kafka/lockstep/internal/producers"
+	"github.com/lockstep-kafka/lockstep/internal/timing"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
+)
+
+var _ zeroloss.TxnRecorder = (*Keeper)(nil)
+
+// Decides implements [zeroloss.TxnRecorder]. It reports whether fronts must record each commit in the zero-loss journal before they
+// respond. A failover decides by these entries which transactions to keep.
+func (k *Keeper) Decides() (decides bool) {
+	if !k.Active() {
+		return false
+	}
+	loaded := k.journal.Read(func(s *zeroloss.State) { decides = k.frontState(s).HoldsTransactions() })
+	if decides {
+		return true
+	}
+	// If neither the journal nor the source's ledger provides zero_loss settings, the configuration file decides. So an instance that has
+	// just started lets no commit pass unrecorded.
+	neitherRead := !loaded && k.ledgerSettings() == nil
+	return neitherRead && k.config.Load().settings.Transactions
+}
+
+// recordTimeout limits one attempt to record a step of a transaction, so that a lift is noticed between the attempts.
+const recordTimeout = timing.AutoLiftAfter / 2
+
+// Record implements [zeroloss.TxnRecorder].
+func (k *Keeper) Record(ctx context.Context, st zeroloss.TxnStep) bool {
+	st.ID = validUTF8(st.ID)
+	for since, named := time.Now(), false; ctx.Err() == nil; backoff.Sleep(ctx, pollInterval/10) {
+		if k.checkLifted(ctx, since) {
+			return true
+		}
+		named = named || k.resolveOffsetTopics(st.Offsets)
+		if named {
+			if has, err := k.tryRecord(ctx, &st); err == nil {
+				return has
+			}
+		}
+	}
+	return false
+}
+
+// HasNewerIntent implements [zeroloss.TxnRecorder].
+func (k *Keeper) HasNewerIntent(st zeroloss.TxnStep) (newer bool) {
+	st.ID = validUTF8(st.ID)
+	k.journal.Read(func(s *zeroloss.State) { newer = s.HasNewerIntent(&st) })
+	return newer
+}
+
+// Await implements [zeroloss.TxnRecorder]. It returns false if a failover has begun by the time the write is stored, because the failover
+// may already have read the ledger.
+func (k *Keeper) Await(ctx context.Context, stored <-chan struct{}) bool {
+	for since := time.Now(); !k.checkLifted(ctx, since); {
+		select {
+		case <-stored:
+			leaving, _ := k.clientsLeaving()
+			return !leaving
+		case <-ctx.Done():
+			return false
+		case <-time.After(pollInterval):
+		}
+	}
+	return true
+}
+
+// checkLifted reports whether a request no longer has to wait for the destination. With go_on, checkLifted itself lifts the hold once the
+// request has waited for too long.
+func (k *Keeper) checkLifted(ctx context.Context, waitsSince time.Time) bool {
+	var goOnSet bool
+	k.journal.Read(func(s *zeroloss.State) { goOnSet = k.frontState(s).MayLiftHold() })
+	leaving, _ := k.clientsLeaving()
+	// The setting go_on puts availability first: the front lifts the hold when a request has waited for too long. It must not do so once
+	// the clients are leaving the source, because the destination would lack what it then acknowledges.
+	mayLift := goOnSet && !leaving
+	if mayLift && time.Since(waitsSince) >= timing.AutoLiftAfter && k.Decides() {
+		k.liftAutomatically(ctx, partkey.Of(journal.Topic, 0))
+	}
+	return !k.Decides()
+}
+
+// validUTF8 replaces invalid UTF-8 in a client's text, so that the text is unchanged after it was stored as JSON in the journal.
+func validUTF8(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
+
+// resolveOffsetTopics fills in missing topic names from the topic ids, and replaces invalid UTF-8 in offsets. It reports whether all
+// offsets have a topic name afterwards.
+func (k *Keeper) resolveOffsetTopics(offsets []zeroloss.GroupOffset) bool {
+	for i := range offsets {
+		o := &offsets[i]
+		o.Group = validUTF8(o.Group)
+		o.Metadata = validUTF8(o.Metadata)
+		if o.Topic == "" {
+			o.Topic = k.nameOf(o.TopicID)
+		}
+	}
+	return !slices.ContainsFunc(offsets, func(o zeroloss.GroupOffset) bool { return o.Topic == "" })
+}
+
+// tryRecord makes one attempt to write a step to the journal, and reports whether the journal has accepted the step.
+func (k *Keeper) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has bool, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
+	defer cancel()
+	if err := k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.Ready(st) }); err != nil {
+		return false, err
+	}
+	k.journal.Prefetch()
+	at, err := k.journal.Write(ctx, zeroloss.Entry{Step: new(*st)})
+	if err == nil {
+		err = k.journal.Await(ctx, func(s *zeroloss.State) bool {
+			has = s.HasStep(st, at)
+			return s.At >= at
+		})
+	}
+	return has, err
+}
+
+// Seal makes the journal ignore later entries about transactions, so that all partitions of a failover keep the same transactions. seq is
+// the failover's switch sequence number.
+func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
+	for k.Active() {
+		var sealed, decides bool
+		loaded := k.journal.Read(func(s *zeroloss.State) {
+			sealed = max(s.Sealed, s.Unsealed) >= seq // Unsealed is the switch sequence number at which a seal was last ended.
+			decides = s.Settings.Transactions
+		})
+		if loaded && (sealed || !decides) {
+			break // The journal has been sealed for this failover already, or zero_loss.transactions is off.
+		}
+		if !loaded && !k.Decides() {
+			// The journal has not been read, and no other settings say that transactions are protected. So the failover need not wait for
+			// the journal.
+			break
+		}
+
+		limit, cancel := context.WithTimeout(ctx, requestTimeout)
+		err = k.journal.Append(limit, zeroloss.Entry{Seal: &zeroloss.Seal{Seq: seq, Lift: k.storedLifts()}})
+		cancel()
+		if err != nil && !backoff.Sleep(ctx, pollInterval/4) {
+			return err
+		}
+	}
+	return nil
+}
+
+// FailoverOutcome implements [zeroloss.TxnRecorder].
+func (k *Keeper) FailoverOutcome(id string, who zeroloss.Identity, ownEpoch bool) (outcome zeroloss.FailoverOutcome) {
+	if !k.Active() {
+		return zeroloss.TxnNotRecorded
+	}
+	leftOut := map[partkey.Key][]int64{}
+	k.o.Destination.Each(func(p *ledger.Partition) {
+		if r := p.Record; r != nil && r.State == epoch.StateStopped && r.Left != nil {
+			for _, t := range r.Left.Open {
+				key := partkey.Of(p.Topic, p.Partition)
+				if t.Producer == who.Producer && !hasEarlierEpoch(k.o.Destination.FailoverProducers(r), t, who.Epoch) {
+					leftOut[key] = append(leftOut[key], t.First)
+				}
+			}
+		}
+	})
+	if !k.journal.Read(func(s *zeroloss.State) { outcome = s.FailoverOutcome(validUTF8(id), who, ownEpoch, leftOut) }) && k.config.Load().settings.Transactions {
+		return zeroloss.TxnJournalUnread
+	}
+	return outcome
+}
+
+// hasEarlierEpoch reports whether t, a transaction that the failover has left out, is known to have a producer epoch below than. stop has
+// the producers' state that the failover has stored, and may be nil.
+func hasEarlierEpoch(stop *producers.FailoverState, t epoch.Txn, than int16) bool {
+	if stop == nil || stop.Producers[t.Producer] == nil {
+		return false
+	}
+	return slices.ContainsFunc(stop.Producers[t.Producer].Batches, func(b producers.Batch) bool {
+		return b.Offset >= t.First && b.Epoch < than
+	})
+}

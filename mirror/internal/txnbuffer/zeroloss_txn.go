@@ -1,0 +1,70 @@
+package txnbuffer
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/lockstep-kafka/lockstep/epoch"
+	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
+)
+
+// When zero_loss protects transactions, a fetched marker is not enough to release a transaction's records. At a failover, all partitions of
+// the transaction must make the same decision about keeping it. So the transaction's outcome must first be stored in the zero-loss journal
+// (Z11).
+
+// Unreleased returns the transactions that have ended, and wait only for [TxnBuffer.Release]. w may be nil.
+func (w *TxnBuffer) Unreleased() []zeroloss.LoggedTxn {
+	if w == nil {
+		return nil
+	}
+	return slices.Clone(w.txns.unreleased)
+}
+
+// HasUnreleased reports whether Unreleased would return any transaction. w may be nil.
+func (w *TxnBuffer) HasUnreleased() bool { return w != nil && len(w.txns.unreleased) > 0 }
+
+// Release allows consumers to see the given transactions, which [TxnBuffer.Unreleased] has returned.
+func (w *TxnBuffer) Release(runs []zeroloss.LoggedTxn) {
+	free := make(map[zeroloss.LoggedTxn]bool, len(runs))
+	for _, r := range runs {
+		free[r] = true
+	}
+	w.txns.unreleased = slices.DeleteFunc(w.txns.unreleased, func(r zeroloss.LoggedTxn) bool { return free[r] })
+}
+
+// ResolveTxns decides, for a failover, about each transaction that is still open or unreleased. The transaction is kept if keeps returns
+// true, and is otherwise discarded. No response may be added to the buffer afterwards.
+func (w *TxnBuffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
+	x := &w.txns
+	for id, t := range x.open {
+		run := zeroloss.LoggedTxn{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
+		if keeps(run, w.end) {
+			delete(x.open, id)
+		}
+	}
+	for _, r := range x.unreleased {
+		if keeps(r, w.end) {
+			continue
+		}
+		// An aborted transaction is listed as discarded too. Its producer may not know about the abort, and must not be told that the
+		// transaction has committed.
+		x.dropped = append(x.dropped, epoch.Txn{Producer: r.Producer, First: r.First})
+		if r.Commit {
+			x.aborted[r.Producer] = append(x.aborted[r.Producer], offsetRange{r.First, r.Marker})
+			slices.SortFunc(x.aborted[r.Producer], func(a, b offsetRange) int { return cmp.Compare(a.from, b.from) })
+		}
+	}
+	x.unreleased = nil
+	w.txnsResolved = true
+}
+
+// TxnsResolved reports whether ResolveTxns has been called.
+func (w *TxnBuffer) TxnsResolved() bool { return w.txnsResolved }
+
+// firstUnreleased returns the lowest first offset of the transactions that wait for their release, or limit if limit is lower.
+func (x *txnTracker) firstUnreleased(limit int64) int64 {
+	for _, r := range x.unreleased {
+		limit = min(limit, r.First)
+	}
+	return limit
+}
