@@ -2,23 +2,23 @@ package epoch
 
 import "fmt"
 
-// LocalLog describes a partition's log on the destination, as read to its end after clients' writes have stopped. It is an input to the
-// decision where a failback truncates that log. Its offsets are those that clients see, unless a field says that they are the broker's
-// (physical) ones.
+// LocalLog describes a partition's log on the destination, as read to its end after clients' writes have stopped. A failback uses it to
+// decide where to truncate that log. Its offsets are those that clients see, unless a field's comment says that they are the broker's.
 type LocalLog struct {
 	PEnd   int64 // the broker's log end offset
 	PEpoch int32 // the leader epoch under which the log was read
 	Broker Chain // the broker's own leader epoch history; only the part that clients wrote since the last failover matters
 	VStart int64 // the log start offset that clients see
 	VEnd   int64 // the end of the last visible batch
-	// LSO is the last stable offset, or VEnd if no transaction is open. If the last stable offset lies before the range that clients have
-	// written since the failover, LSO is the offset of the next visible batch.
+	// LSO is the last stable offset, or VEnd if no transaction is open. The last stable offset may lie before the records that clients have
+	// written since the failover. In that case, LSO is the offset of the next visible batch.
 	LSO        int64
 	LSOBehind  bool // a transaction is open anywhere in the log
 	LiveNative bool // the log has visible records that clients wrote directly, not the mirror
-	// EpochEnd is the result of AlignAskEpoch. It is needed when Broker is not known, because no API lists a broker's epochs (M25).
+	// EpochEnd is the leader's response to OffsetForLeaderEpoch, from the step AlignAskEpoch. It is needed if the broker's leader epoch
+	// history is unknown, because no API lists that history (M25).
 	EpochEnd *Entry
-	NoChain  bool // Broker is not known
+	NoChain  bool // the broker's leader epoch history (the field Broker) is unknown
 }
 
 // AlignAction is a kind of work that the caller of [Alignment.Next] must do in the state LOG_ALIGNMENT, in which a copy is truncated to the
@@ -30,8 +30,8 @@ const (
 	// wait until every instance refuses clients' writes and has finished the writes in flight (H10)
 	AlignGate      AlignAction = iota + 1
 	AlignReadLocal             // re-read the local log into Alignment.Local
-	// AlignRepair means that the broker has lost the log's tail from before the failover (H4). The caller stores the result of Book.Repair
-	// and re-reads the log.
+	// AlignRepair means that the broker has lost the last records from before the failover (H4). The caller stores the result of
+	// Book.Repair and re-reads the log.
 	AlignRepair
 	AlignReadPair // read the source's ledger into Alignment.Record
 	AlignAskEpoch // query the local leader for the end offset of Epoch, and set LocalLog.EpochEnd
@@ -43,11 +43,12 @@ const (
 	AlignInstances // wait until the instances have read the truncation from the ledger
 	AlignMirror    // go to MIRRORING, whose first Fetch detects any remaining divergence (phase two)
 	AlignFail      // go to FAILED, for the reason in Why
-	// AlignAbort means that the caller must abort those transactions of Pair.LeftOut that are open in the local log, and then re-read that
-	// log. If none of them is open, the caller sets Alignment.Aborted.
+	// AlignAbort means that the caller must abort transactions in the local log, and then re-read that log. It concerns the transactions in
+	// Pair.LeftOut, which were not mirrored because they were open at the failover. If none of them is still open, the caller sets
+	// Alignment.Aborted instead.
 	AlignAbort
-	// AlignTxns means that the caller must set Alignment.Agreed to the offset of the first record below T whose transaction may have ended
-	// differently on the two clusters.
+	// AlignTxns means that the caller must search below offset T for transactions that may have ended differently on the two clusters. The
+	// caller sets Alignment.Agreed to the offset of the first record of any such transaction.
 	AlignTxns
 )
 
@@ -58,16 +59,17 @@ type AlignStep struct {
 	Why   string
 	Retry bool // AlignFail: a retry may succeed
 
-	T      int64 // AlignRound, AlignCut: the offset to truncate to
-	Empty  bool  // AlignCut: drop the whole log, and begin at the source's log start
-	Live   bool  // AlignCut: the truncation hides records that were visible
-	Shadow bool  // AlignCut: also begin to rebuild the compacted log, with Book.Beside in the same write (H15)
-	Pair   Pair  // AlignCut: the last mirrored epoch and offset on which the truncation is based
+	T     int64 // AlignRound, AlignCut: the offset to truncate to
+	Empty bool  // AlignCut: drop the whole log, and begin at the source's log start
+	Live  bool  // AlignCut: the truncation hides records that were visible
+	// AlignCut: the topic is compacted and must be rebuilt, so store the result of Book.Beside in the same ledger write (H15)
+	Shadow bool
+	Pair   Pair // AlignCut: the last mirrored epoch and offset on which the truncation is based
 	Holder PairHolder
 	Epoch  int32 // AlignAskEpoch
 	Repair Repair
-	// Spanning makes AlignTxns consider every transaction whose marker lies at or after T. Otherwise AlignTxns considers only the
-	// transactions of Pair.LeftOut that were not aborted.
+	// Spanning widens the search of AlignTxns to every transaction whose marker lies at or after offset T. Otherwise the search covers only
+	// the transactions that were open at the failover (Pair.LeftOut) and were not aborted.
 	Spanning bool
 	// Same is the offset below which both logs have the same offsets and epochs. It is set for AlignCut.
 	Same int64
@@ -93,7 +95,7 @@ type Alignment struct {
 	Taken   bool   // every instance that must be waited for has read the truncation from the ledger
 
 	Compacted bool  // cleanup.policy contains compact
-	Away      int64 // time since a fetch last reached the source's end, in KeepTombs' unit; -1 if unknown
+	Away      int64 // the time since the mirror last reached the source's log end, in the same unit as KeepTombs; -1 if unknown
 	// AwaySource is the time since the source stopped mirroring this cluster, or -1 if that is unknown.
 	AwaySource int64
 	KeepTombs  int64 // the source's delete.retention.ms
@@ -109,9 +111,9 @@ type Alignment struct {
 
 // Next returns the next step.
 //
-// Open local transactions are ended only after the truncation is stored. The reason is that the truncation offset T must not exceed the
-// local last stable offset. An earlier abort would raise the last stable offset, and after a crash the next instance would compute a higher
-// T. Markers that are written after the truncation only raise the broker's offsets.
+// Open local transactions are aborted only after the truncation is stored, because the truncation offset must not exceed the local last
+// stable offset. An earlier abort would raise the last stable offset. After a crash, the next instance would then truncate to a higher
+// offset. Markers that are written after the truncation only raise the broker's offsets.
 func (a *Alignment) Next() AlignStep {
 	if !a.GateClosed {
 		// An instance that still accepted writes would acknowledge records that the truncation hides (H10).
@@ -133,12 +135,13 @@ func (a *Alignment) Next() AlignStep {
 	if s, bad := a.checkSource(); bad {
 		return s
 	}
-	return a.phaseOne()
+	return a.planTruncation()
 }
 
-// Rehearse predicts whether a failback can succeed. It runs while clients still write, so that a hopeless failback doesn't make the topic
-// read-only. It returns AlignGate if the failback may proceed. Otherwise it returns AlignReadPair, AlignReadLocal (only LiveNative is
-// needed), AlignWait or AlignFail. Next repeats every check after clients' writes have stopped.
+// Rehearse predicts whether a failback can succeed. It runs while clients still write, so that a failback that must fail doesn't make the
+// topic read-only. It returns AlignGate if the failback may proceed. Otherwise it returns AlignReadPair, AlignReadLocal, AlignWait or
+// AlignFail. For AlignReadLocal, the caller needs to set only LocalLog.LiveNative. Next repeats every check after clients' writes have
+// stopped.
 func (a *Alignment) Rehearse() AlignStep {
 	if a.Record == nil {
 		return AlignStep{Do: AlignReadPair}
@@ -191,7 +194,7 @@ func (a *Alignment) choosePair() (Pair, PairHolder) {
 	return ChoosePair(a.Record.PairsNow(a.TopicID), a.Book.Self, a.Book.Pairs, a.Record.Identity(a.Cluster, a.TopicID))
 }
 
-// OwnRecords is the beginning of the error message of a failback that would truncate clients' records without an operator's consent.
+// OwnRecords begins the error message with which a failback refuses to truncate clients' records without an operator's consent.
 const OwnRecords = "this topic holds records of its own, and nothing says that they are the source's"
 
 // failOwnRecords returns the AlignFail step with the message [OwnRecords]. advice is appended to the message.
@@ -203,9 +206,9 @@ func (a *Alignment) failOwnRecords(advice string) AlignStep {
 	}
 }
 
-// phaseOne returns the truncation that leaves only the records which both clusters share, or a step that must come first. It relies on two
-// numbers that a failover has stored: the last mirrored leader epoch (LME), and the first offset that was not mirrored (LMO).
-func (a *Alignment) phaseOne() AlignStep {
+// planTruncation returns the step that truncates the log to the records which both clusters share, or a step that must come first. It
+// relies on two numbers that a failover has stored: the last mirrored leader epoch (LME), and the first offset that was not mirrored (LMO).
+func (a *Alignment) planTruncation() AlignStep {
 	pair, holder := a.choosePair()
 	empty := AlignStep{Do: AlignCut, Empty: true, Live: a.Local.VEnd > a.Local.VStart, Pair: pair, Holder: holder}
 	if pair.None() {
@@ -254,7 +257,7 @@ func (a *Alignment) phaseOne() AlignStep {
 	s.Shadow = s.Live && a.Compacted
 	away := a.Away
 	if holder == HeldBySource {
-		away = a.AwaySource // until its failover, the source got all its records from this cluster
+		away = a.AwaySource // The source was a copy of this cluster until its failover, so only the time since that failover counts.
 	}
 	if TombstonesMissed(a.Compacted, away, a.KeepTombs) {
 		s.Shadow = true
@@ -283,11 +286,11 @@ func (a *Alignment) afterTruncation() AlignStep {
 }
 
 // Cut returns the partition's state after the truncation that the AlignCut step s describes. The caller stores the result in one ledger
-// write. sourceStart is the log start offset that the source shows, gen comes from NextGeneration, and lineage is a new random id for the
-// log's history.
+// write. sourceStart is the source's log start offset, as clients see it. gen comes from NextGeneration, and lineage is a new random id for
+// the log's history.
 //
-// Every alignment gives the history a new id, because the log may now be mirrored from a third cluster or in a ring (M18). A [Pair] that
-// has the old id stays valid up to the truncation offset.
+// The history always gets a new id, because the log may now be mirrored from a third cluster or in a ring (M18). A last mirrored offset
+// ([Pair]) that was stored with the old id stays valid up to the truncation offset.
 func (a *Alignment) Cut(s AlignStep, sourceStart int64, gen int16, lineage string) (Book, error) {
 	b := a.Book
 	b.Source = a.Record.Identity(a.Cluster, a.TopicID)

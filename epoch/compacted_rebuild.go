@@ -12,8 +12,8 @@ import (
 // visible record with the same key. So the mirror writes the visible records again, after the hidden ones. When the replacement log reaches
 // the truncation offset, one ledger write makes it the visible log.
 //
-// Meanwhile clients read the old log, which ends at the truncation offset. The old log doesn't grow, because no new batch belongs to the
-// empty span that the truncation has opened.
+// Meanwhile clients read the old log, which ends at the truncation offset. The batches of the replacement log are hidden in the old log, so
+// the old log doesn't grow.
 type Shadow struct {
 	Log Log `json:"log"`
 	// Target is the offset that the replacement log must reach before clients may see it. It is the truncation offset, or the end that the
@@ -21,8 +21,8 @@ type Shadow struct {
 	Target int64 `json:"target"`
 	// Local says that the replacement log is copied from the local, visible log. A failover does that, because the source may be lost.
 	Local bool `json:"local,omitempty"`
-	// Anew says that the replacement log is copied from the source's log start. That restores older values of keys, which the local log
-	// cleaner removed in favour of newer records that were truncated later.
+	// Anew says that the replacement log is copied from the source's log start. The local log cleaner may have removed a key's value in
+	// favour of a newer record, which a truncation has since hidden. Copying from the start restores such values.
 	Anew bool `json:"anew,omitempty"`
 }
 
@@ -30,17 +30,19 @@ type Shadow struct {
 // log starts and must end, and where its records come from.
 type ShadowStart struct {
 	From   int64 // the first offset to copy, as clients see it: the source's log start, or a batch's base offset
-	Keep   bool  // the records below From stay visible and aren't copied, because the only hidden batches are delayed duplicates (H1)
+	Keep   bool  // the records below From stay visible and aren't copied, because all hidden batches are delayed duplicates (H1)
 	Local  bool
 	Target int64
 	PEnd   int64 // the broker's log end offset
 	PEpoch int32
-	Gen    int16 // the new span's number, which must differ from that of the truncation's span (Book.NextGeneration)
+	// the number that the replacement log's batches get in their headers; must differ from the number that the truncation used
+	// (Book.NextGeneration)
+	Gen int16
 }
 
-// Beside begins to rebuild a compacted log, by adding a replacement log ([Shadow]) to b. b.Log must just have been truncated, so that its
-// newest span is mirrored and empty. The caller stores both changes in one ledger write. An earlier replacement log is abandoned, and its
-// batches stay hidden.
+// Beside begins to rebuild a compacted log, by adding a replacement log ([Shadow]) to b. b.Log must just have been truncated, with nothing
+// mirrored since. The caller stores the truncation and the replacement log in one ledger write. An earlier replacement log is abandoned,
+// and its batches stay hidden.
 func (b Book) Beside(s ShadowStart) (Book, error) {
 	if o := b.Log.Open(); o == nil || o.Kind != Mirrored {
 		return b, errors.New("epoch: a shadow can't begin while the log is not truncated")
@@ -57,9 +59,9 @@ func (b Book) Beside(s ShadowStart) (Book, error) {
 		n = n.AdvanceStart(b.Log.Start)
 	}
 
-	// The new log restores every key's value if it is copied from the source's log start. That is the case if it keeps no old records, or
-	// if it keeps the records of an earlier rebuild that began at the source's log start. A copy of the local log restores nothing, because
-	// the local cleaner may have removed values.
+	// The replacement log restores every key's value if it is copied from the source's log start. That is the case if it keeps no old
+	// records. It is also the case if the kept records come from an earlier rebuild from the source's log start. A copy of the local log
+	// restores nothing, because the local cleaner may have removed values.
 	fromStart := !s.Keep || (b.Shadow != nil && b.Shadow.Anew)
 	anew := !s.Local && fromStart
 	b.Shadow = &Shadow{Log: *n, Target: s.Target, Local: s.Local, Anew: anew}
@@ -99,11 +101,11 @@ func (b Book) WithWork(l *Log) Book {
 	return b
 }
 
-// NextGeneration returns a generation (a span's number) that neither the visible log nor the replacement log uses. The result also differs
-// from the argument.
-func (b Book) NextGeneration(not int16) (int16, error) {
+// NextGeneration returns a number for a new range of the log ([Span]). Neither the visible log nor the replacement log of a rebuild uses
+// that number, and it differs from exclude.
+func (b Book) NextGeneration(exclude int16) (int16, error) {
 	taken := func(g int16) bool {
-		if g == not {
+		if g == exclude {
 			return true
 		}
 		return b.Log.HasGeneration(g)
@@ -118,8 +120,8 @@ func (b Book) ViewLost(c CutTo) (Book, error) {
 	if err != nil {
 		return b, err
 	}
-	// The rebuild brings back the source's current records, which may differ from the lost ones. So the last mirrored offsets are lowered,
-	// as after any loss.
+	// The rebuild brings back the source's current records, which may differ from the lost ones. So the stored last mirrored offsets
+	// (b.Pairs) must be lowered, as after any loss.
 	t := n.Open().VStart
 	b.Pairs = LowerPairs(b.Pairs, b.Log.Chain, t, len(n.Chain) == 0)
 	b.Self.Before = lowerPast(b.Self.Before, t)
@@ -149,9 +151,9 @@ func (s *Shadow) Due(position, sourceEnd int64) bool {
 	return sourceEnd >= 0 && position >= sourceEnd
 }
 
-// WantsAnew reports whether a truncation to t forces the rebuild to restart at the source's log start. It does if the replacement log
-// shares its first records with the visible log. Among those records, the cleaner may have removed values in favour of later records that
-// the truncation hides.
+// WantsAnew reports whether a truncation to t forces the rebuild of a compacted log to restart at the source's log start. That is necessary
+// if the replacement log reuses the first records of the visible log. The cleaner may have removed some of these records in favour of later
+// records, which the truncation now hides.
 func (b Book) WantsAnew(t int64) bool {
 	return b.Shadow != nil && !b.Shadow.Anew && t < b.Log.Open().VStart
 }

@@ -5,16 +5,16 @@ import (
 	"fmt"
 )
 
-// Lead returns the broker's offset minus the offset that clients see, at the start of the log's newest span. If clients write to that span
-// after a failover, the difference is the same for all its offsets.
+// Lead returns the broker's offset minus the offset that clients see, at the start of the log's newest range ([Span]). If clients write to
+// that range after a failover, the difference is the same for all its offsets.
 func (l *Log) Lead() int64 {
 	s := l.Open()
 	return s.PStart - s.VStart
 }
 
 // Level returns a log in which clients see the broker's own offsets from pEnd on, as a detach requires. The offsets that clients see skip
-// forward, which leaves a hole. The newest span must be one that clients write to, and Lead must not be negative. pEnd is the leader's log
-// end, read while no client can write. broker is the leader's epoch history for the newest span.
+// forward, which leaves a hole. The partition must be failed over, and Lead must not be negative. pEnd is the leader's log end, read while
+// no client can write. broker is the leader's epoch history for the log's newest range ([Span]).
 //
 // The leader epoch that clients see stays the same, because no record changes. Transactions may be open across pEnd.
 func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
@@ -36,7 +36,8 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	next.VStart = pEnd
 	next.PStart = pEnd
 	next.PEpoch = max(s.PEpoch, broker.At(pEnd-1))
-	// Earlier releases would misread this span, and would also make a consumer whose position is in the hole skip records.
+	// Earlier releases of Lockstep expect a hidden batch before this span. They would also make a consumer skip records if its position is
+	// in the hole.
 	next.Unmarked = true
 
 	n := l.Join(broker.Truncate(pEnd)).clone(len(l.Spans))
@@ -45,8 +46,9 @@ func (l *Log) Level(pEnd int64, broker Chain) (*Log, error) {
 	return n, n.Validate()
 }
 
-// levelEmpty does the work of Level if the newest span has no batch, by raising the offset at which clients see that span begin. The
-// previous span can then hold more offsets, so only its PEnd keeps its truncated batches hidden.
+// levelEmpty does the work of Level if the log's newest range (span) has no batch. It raises the offset at which that span begins for
+// clients. The old start then no longer hides the previous span's truncated batches. So the previous span's PEnd must mark where its
+// visible batches end.
 func (l *Log) levelEmpty() (*Log, error) {
 	n := l.clone(len(l.Spans))
 	s := n.Open()
@@ -66,8 +68,8 @@ func (l *Log) levelEmpty() (*Log, error) {
 	return n, n.Validate()
 }
 
-// Continued returns the span that clients wrote to until Level closed it, if the newest span directly continues that span. Otherwise it
-// returns nil. A client's transaction may begin in the returned span and end in the newest span.
+// Continued returns the range of the log that clients wrote to until a detach changed the offsets ([Log.Level]). It returns nil unless the
+// newest range directly follows such a range. A client's transaction may begin in the returned range and end in the newest range.
 func (l *Log) Continued() *Span {
 	i := len(l.Spans) - 2
 	if i < 0 || l.Open().Kind != Native || l.Lead() != 0 {
@@ -79,8 +81,8 @@ func (l *Log) Continued() *Span {
 	return nil
 }
 
-// Skipped returns the first offset of the hole that Level has left before the newest span. If there is no such hole, it returns the newest
-// span's start.
+// Skipped returns the first offset of the hole that a detach ([Log.Level]) has left before the log's newest range. If there is no such
+// hole, Skipped returns the start of that range.
 func (l *Log) Skipped() int64 {
 	open := l.Open()
 	if s := l.Continued(); s != nil {
@@ -104,8 +106,8 @@ func (l *Log) Skipped() int64 {
 	return open.VStart
 }
 
-// NativeAt translates the broker's offset p to the offset that clients see. p should lie in the span that clients write to, or in the span
-// that [Log.Continued] returns. For a lower p, NativeAt returns the start of the earlier of these spans.
+// NativeAt translates the broker's offset p to the offset that clients see. p should lie among the records that clients have written since
+// the failover, before or after a detach (see [Log.Continued]). For a lower p, NativeAt returns the offset at which these records begin.
 func (l *Log) NativeAt(p int64) int64 {
 	if s := l.Continued(); s != nil && p < s.PEnd {
 		return s.VStart + max(p-s.PStart, 0)

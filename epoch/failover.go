@@ -7,8 +7,8 @@ import (
 )
 
 // Repair describes the fix for a failed-over partition whose broker has lost records from before the failover, in an unclean leader
-// election (H4, F5). The stored mapping from the broker's offsets to clients' offsets is then wrong, so a new mapping (a native span) must
-// begin at the broker's offset P. PEpoch is the broker's leader epoch of the first write from P on.
+// election (H4, F5). The stored mapping from the broker's offsets to clients' offsets is then wrong, so a new mapping must begin at the
+// broker's offset P. PEpoch is the broker's leader epoch of the first write from P on.
 type Repair struct {
 	P      int64
 	PEpoch int32
@@ -17,17 +17,19 @@ type Repair struct {
 	Partial bool
 }
 
-// NativeLost checks whether the broker has lost records below the open native span, which is the range that clients have written since the
+// NativeLost checks whether the broker has lost records below the native span, which is the range that clients have written since the
 // failover. It returns the repair for such a loss. It returns nil if nothing is lost, or if retention has removed the span's start. The
-// partition's owner calls it after each change of the broker's leader epoch. Until then, Produce and Fetch get retriable errors.
+// instance that manages the partition calls it after each change of the broker's leader epoch. Until then, Produce and Fetch get retriable
+// errors.
 //
 // pEnd is the leader's log end, and broker is the leader's epoch history from the span's PStart-1 or earlier. The history must include the
 // current epoch, even if that epoch has no batch yet (ChainWalk.Leads).
 //
 // Two Kafka logs with the same epoch at one offset are equal up to that offset. So nothing is lost exactly if the log still has the span's
 // PEpoch at PStart-1. For a span that a repair opened, that epoch must instead begin at PStart. The log end alone proves nothing, because a
-// replica that was long out of sync may have other records at these offsets. The new span starts with the first epoch above NativeEpoch, so
-// it includes writes that arrived before this check.
+// replica that was long out of sync may have other records at these offsets.
+//
+// The repaired span starts with the first epoch above NativeEpoch, so it includes writes that arrived before this check.
 func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	s := l.Open()
 	if s == nil || s.Kind != Native {
@@ -56,8 +58,8 @@ func (l *Log) NativeLost(broker Chain, pEnd int64) *Repair {
 	return &Repair{P: pEnd, PEpoch: least}
 }
 
-// sameLogBelow reports whether the broker's epochs prove that the log below the native span s is still the one on which
-// s was opened.
+// sameLogBelow reports whether the broker's leader epoch history proves that the log before s is unchanged since s was opened. s is a range
+// that clients write after a failover.
 func (s *Span) sameLogBelow(broker Chain) bool {
 	switch {
 	case broker.At(s.PStart-1) == s.PEpoch:
@@ -69,20 +71,22 @@ func (s *Span) sameLogBelow(broker Chain) bool {
 	return slices.Contains(broker, Entry{Epoch: s.PEpoch, Start: s.PStart})
 }
 
-// NativeEnd translates the broker's log end pEnd to the log end that clients see after a failover. The newest span must be native (written
-// by clients), and NativeLost must have found no loss. The result is never below the span's start, regardless of retention. Transaction
-// markers at the end are included, as in Kafka.
+// NativeEnd translates the broker's log end pEnd to the log end that clients see. The partition must be failed over, and NativeLost must
+// have found no loss. The result is never below the start of the log's newest range, regardless of retention. Transaction markers at the
+// end are included, as in Kafka.
 func (l *Log) NativeEnd(pEnd int64) int64 {
 	s := l.Open()
 	return s.VStart + max(pEnd-s.PStart, 0)
 }
 
-// Repair applies r: it opens a new span for clients' writes, which the caller stores in one ledger write. vEnd is the end of the last
-// visible batch below r.P, from a Recovery with PEnd = r.P.
+// Repair applies r after the broker has lost records: it opens a new range of the log ([Span]) for clients' writes. The caller stores the
+// result in one ledger write. vEnd is the end of the last visible batch below r.P, from a Recovery with PEnd = r.P.
 //
-// The last mirrored epochs and offsets in b.Pairs stay. The loss is an unclean election on this cluster, which the Fetch after a failback
-// detects by the epoch (H4). The number that the proxy adds to the leader epoch rises by 1, or as far as needed to exceed MaxEpoch. A
-// larger step would save no record.
+// The last mirrored epochs and offsets in b.Pairs stay, because the loss is an unclean election on this cluster. After a failback, the
+// mirror's Fetch detects such a loss by the leader epoch (H4).
+//
+// The number that the proxy adds to the leader epoch rises by 1, or as far as needed to exceed MaxEpoch. A larger step would save no
+// record.
 func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	n, err := b.Log.OpenNative(max(vEnd, b.Log.Start), r.P, r.PEpoch, 1)
 	if err != nil {
@@ -92,9 +96,9 @@ func (b Book) Repair(r Repair, vEnd int64) (Book, error) {
 	return b, nil
 }
 
-// Opening is the value of the hidden record that a failover can append to a partition, just before the range that clients write. It has
-// enough data to restore the mapping of that range's offsets and epochs if the ledger is lost (H3). Earlier releases always wrote the
-// record. Now only a [Stop] without Bare requests it.
+// Opening is the value of a hidden record that a failover can append to a partition, just before clients begin to write. If the ledger is
+// lost, the record has enough data to restore the offsets and epochs that clients see for their own writes (H3). Earlier releases always
+// wrote the record. Now a failover writes it only if [Stop].Bare is not set.
 type Opening struct {
 	V       int    `json:"v"` // the format's version, which is 1
 	LMO     int64  `json:"lmo"`
@@ -111,8 +115,8 @@ type Opening struct {
 // Key returns the record's key. Each failover has its own key, so the log cleaner keeps the record.
 func (o Opening) Key() string { return fmt.Sprintf("lockstep.span.%d", o.Gen) }
 
-// Log reconstructs the partition's virtual log from o. pEnd and pe are the broker's end offset and leader epoch of the batch that contains
-// o. The result has only the span that clients wrote after the failover. Of the records that were mirrored before, only the leader epoch
+// Log reconstructs the partition's [Log] from o. pEnd and pe are the broker's end offset and leader epoch of the batch that contains o. The
+// result shows only the records that clients wrote after the failover. Of the records that were mirrored before, only the leader epoch
 // history is known.
 func (o Opening) Log(pEnd int64, pe int32) *Log {
 	return &Log{
@@ -129,13 +133,13 @@ const (
 	StopQuiesce StopAction = iota + 1 // remove the fetcher, and wait for the writes in flight or abandon them
 	StopRead                          // get the leader epoch, and re-read the log under that epoch into Stop.Read
 	StopClosed                        // no longer returned, because a failover keeps all records that were visible (T1)
-	// begin to rebuild the compacted log from its own records at From, with Book.Cut and Book.Beside in one write (H1)
+	// begin to rebuild the compacted log from its own records, starting at From; store Book.Cut and Book.Beside in one ledger write (H1)
 	StopRebuild
 	StopCopy     // copy the visible records into the replacement log, and then store the result of Book.Switch
 	StopOpen     // append a batch with the step's Opening, and read the batch back into Stop.Opened
-	StopWaitTxns // end the transaction that is open below the start of clients' writes, and check again (H9)
+	StopWaitTxns // end the transaction that is open below the offset at which clients will begin to write, and check again (H9)
 	StopWrite    // store the step's Book, which has the whole result and the state STOPPED, in one ledger write
-	// append the committed records that are still in the transaction buffer, and update Stop.Read (R5)
+	// append the source's committed records that the mirror still buffers behind an open transaction, and update Stop.Read (R5)
 	StopWindow
 	StopLook // with Stop.Bare: query the leader for its log end, and store the result in Stop.Opened
 )
@@ -160,11 +164,11 @@ type StopStep struct {
 type StopReading struct {
 	PEpoch    int32
 	PEnd      int64
-	Broker    Chain // the broker's own leader epoch history; needed if the newest span was written by clients
+	Broker    Chain // the broker's own leader epoch history; needed if clients, not the mirror, wrote the end of the log
 	Recovered Recovered
 
-	// WindowDone says that the caller has carried out StopWindow. PEnd and Recovered.Position then include the appended records, and
-	// Recovered.Open is false if these records completed every transaction.
+	// WindowDone says that the caller has appended the committed records that the mirror still buffered (StopWindow). PEnd and
+	// Recovered.Position then include these records. Recovered.Open is false if these records completed every transaction.
 	WindowDone bool
 	Log        *Log  // the log with a span for the records that StopWindow has appended, or nil
 	LeftOut    []Txn // the source's transactions that were still open and are missing from the copy, oldest first
@@ -198,12 +202,13 @@ type Stop struct {
 	Compacted bool
 	Window    bool // the caller supports the step StopWindow
 
-	// Bare makes the failover append no batch of its own. The caller gets StopLook instead of StopOpen, and the span for clients' writes
-	// begins at the log end in Read. A mirrored batch that arrives later leaves a hole in that span, and shifts no offset (F11).
+	// Bare makes the failover append no batch of its own. The caller gets the step StopLook instead of StopOpen, and clients' writes begin
+	// at the log end in Read. A mirrored batch that arrives later is hidden. It leaves a hole among the clients' records, and shifts no
+	// offset (F11).
 	Bare bool
-	// Away says that the clients are moving here from the source, even if nothing has been mirrored since they last wrote to this cluster.
-	// They have seen the source's leader epochs, and their sequence numbers have advanced. So the span that they last wrote to here can't
-	// simply continue (W22).
+	// Away says that the clients are moving to this cluster from the source, even if nothing has been mirrored since they last wrote to
+	// this cluster. The clients have seen the source's leader epochs, and their sequence numbers have advanced. So the failover must open a
+	// new range of the log ([Span]) instead of continuing their previous one (W22).
 	Away bool
 	// Waited is how often the log was read again because of StopStep.Landing. The caller increments it.
 	Waited int
@@ -222,8 +227,8 @@ func (s *Stop) Next() StopStep {
 		// Nothing was ever mirrored, so clients get the brokers' own offsets and epochs.
 		return s.finishUnchanged(Adopt(nil, s.Book.Log.Start))
 	case s.Book.BeforeCut() && s.Book.Log.Open().Bump == s.Book.Log.Bump && !s.Away:
-		// The failback has not truncated the log yet, so clients can go on writing to the span of the last failover (F1). That is not
-		// possible if the leader epoch that clients see was raised since the span was opened, or if the clients come back from the source
+		// The failback has not truncated the log yet, so clients can go on writing with the offsets and epochs of the last failover (F1).
+		// That is not possible if the leader epoch that clients see has been raised since, or if the clients come back from the source
 		// (W22).
 		return s.finishUnchanged(s.Book.Log)
 	case s.Book.Shadow != nil && s.Book.Shadow.Local:
@@ -243,9 +248,11 @@ func (s *Stop) Next() StopStep {
 	l := s.Book.Log
 	switch {
 	case s.Book.BeforeCut():
-		l = l.Join(s.Read.Broker) // The span that clients wrote will be closed, and only the broker has its epochs.
+		// The range that clients wrote is about to end. Only the broker has that range's leader epochs, so add them to the log's history
+		// now.
+		l = l.Join(s.Read.Broker)
 	case s.Window && !s.Read.WindowDone:
-		// Without the records in the transaction buffer, the log could end with half a transaction (M11).
+		// The mirror may still buffer committed records. Without them, the log could end with half a transaction (M11).
 		return StopStep{Do: StopWindow}
 	case s.Read.Log != nil:
 		l = s.Read.Log // This log has a span for the records that StopWindow has appended (R5).
@@ -272,7 +279,7 @@ func (s *Stop) Next() StopStep {
 		// The appended batch does not end above the log end that was read, so the log has become shorter.
 		return StopStep{Do: StopRead, Again: true}
 	case s.Unstable:
-		// A transaction that is open below the start of clients' writes would block read_committed consumers (H9).
+		// A transaction that is open below the offset at which clients begin to write would block read_committed consumers (H9).
 		return StopStep{Do: StopWaitTxns}
 	}
 
@@ -296,12 +303,12 @@ func (s *Stop) finishBare(l *Log, lmo int64, lme int32) StopStep {
 		// because the cleaner could keep them in place of visible records (H1).
 		return StopStep{Do: StopRead, Landing: true}
 	case o.PEnd > r.PEnd && s.Waited < maxRereads && r.Log == nil:
-		// Batches have been appended since the log was read. They may be mirrored batches, which another read would make visible. The
-		// failover reads again only a few times. It doesn't read again after it has appended the records of the transaction buffer (r.Log
-		// is set), because it would have to append those records again.
+		// Batches have been appended since the log was read. They may be mirrored batches, which another read would include in the copy.
+		// The failover reads again only a few times. It doesn't read again once it has appended the records that the mirror still buffered
+		// (r.Log is set), because it would have to append them again.
 		return StopStep{Do: StopRead, Landing: true}
 	case s.Unstable:
-		// A transaction that is open below the start of clients' writes would block read_committed consumers (H9).
+		// A transaction that is open below the offset at which clients begin to write would block read_committed consumers (H9).
 		return StopStep{Do: StopWaitTxns}
 	}
 
@@ -314,8 +321,10 @@ func (s *Stop) finishBare(l *Log, lmo int64, lme int32) StopStep {
 }
 
 // findLMO returns the first offset that was not mirrored (LMO), or false and a step that must come first. The LMO is the position that was
-// recovered from the log, but at least the log start. The position is below the log start if the log was truncated to the base of the batch
-// that contains the start, and nothing was mirrored since (F8).
+// recovered from the log, but at least the log start.
+//
+// The log start may lie inside a batch. The log is then truncated to that batch's base offset, so the position is below the log start until
+// a batch is mirrored (F8).
 func (s *Stop) findLMO() (int64, StopStep, bool) {
 	r := &s.Read.Recovered
 	switch {
@@ -326,8 +335,9 @@ func (s *Stop) findLMO() (int64, StopStep, bool) {
 		return 0, s.rebuildStep(false, max(r.Position, s.Book.Log.Open().VStart),
 			"the topic was not always compacted, and dead records may lie behind live ones"), false
 	case s.Compacted && (r.Dead.Any() || r.Dead.SameAhead > 0):
-		// Hidden batches beyond the log's end will never be mirrored again, and the cleaner may keep them in place of any older record. So
-		// the rebuild may leave the log's first records in place only if all hidden batches are duplicates of visible ones (H1).
+		// The broker's log has hidden batches, which the cleaner may keep in place of older, visible records. Mirroring is ending, so no
+		// visible copies will follow them, and the log must be rebuilt. The rebuild may leave the log's first records in place only if all
+		// hidden batches are duplicates of visible ones (H1).
 		onlyCopies := r.Dead.Foreign+r.Dead.SameAhead == 0 && r.Dead.LowestV >= 0
 		return 0, s.rebuildStep(onlyCopies, max(r.Position, s.Book.Log.Open().VStart), "dead batches lie behind live ones"), false
 	}
@@ -355,8 +365,8 @@ func (s *Stop) finishUnchanged(l *Log) StopStep {
 	return StopStep{Do: StopWrite, Book: b, Pair: ValidPair(b.Pairs, s.Book.Source)}
 }
 
-// writeStep returns the failover's last step, which stores the result. n is l with the span for clients' writes added. If err is set, that
-// span could not be opened, and the step is to read the log again.
+// writeStep returns the failover's last step, which stores the result. n is l with a new range (span) for clients' writes. If err is set,
+// that range could not be opened, and the step is to read the log again.
 func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 	b := s.Book
 	beforeTruncation := b.BeforeCut()
@@ -370,8 +380,8 @@ func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 	b.Pairs = LowerPairs(b.Pairs, l.Chain, t, false)
 	pair := ValidPair(b.Pairs, s.Book.Source)
 	if !beforeTruncation {
-		// Only a log that has been aligned with the source gets a new last mirrored epoch and offset. An unaligned log may have records
-		// that the source doesn't have, and a failback would treat them as shared (F1).
+		// A new last mirrored epoch and offset are stored only if LOG_ALIGNMENT has truncated the log. Before that, the log may have
+		// records that the source doesn't have, and a failback would treat them as shared (F1).
 		pair = Pair{
 			Cluster: s.Book.Source.Cluster,
 			TopicID: s.Book.Source.TopicID,
@@ -387,8 +397,8 @@ func (s *Stop) writeStep(l, n *Log, lme int32, err error) StopStep {
 	}
 
 	if beforeTruncation && s.Away && t > l.Open().VStart {
-		// The ids of producers that move are derived from the log's generation number. The broker still has the ids from the clients' last
-		// time on this cluster, so a new number is needed (W22).
+		// Producers that move to this cluster get ids that are derived from n.LastGen, the log's generation number. The broker still has
+		// the ids from the producers' last time on this cluster, so a new number is needed (W22).
 		if gen, err := n.NextGeneration(nil); err == nil {
 			n.LastGen = gen
 		}

@@ -1,9 +1,10 @@
 package epoch
 
 // Epoch fencing keeps the leader epoch that clients see on the destination at or above the source's epoch, at every append. Otherwise a
-// consumer that brings an epoch from the source would wait until Metadata responses reach that epoch.
+// consumer that has seen the source's higher epoch would wait until a Metadata response has that epoch too.
 const (
-	// FenceMargin is how close the source's epoch may come to the epoch that clients see, before Lockstep raises the latter.
+	// FenceMargin is how close the source's leader epoch may come to the epoch that clients see on the destination. If it comes closer,
+	// Lockstep raises the epoch that clients see.
 	FenceMargin int32 = 3
 	// FenceHeadroom is how far above the source's epoch Lockstep raises the epoch that clients see.
 	FenceHeadroom int32 = 10

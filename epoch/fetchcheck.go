@@ -25,7 +25,8 @@ const (
 	FetchUnknownEpoch             // UNKNOWN_LEADER_EPOCH
 	FetchOutOfRange               // OFFSET_OUT_OF_RANGE
 	FetchDiverging                // the response has a DivergingEpoch and no records
-	FetchNotAvailable             // OFFSET_NOT_AVAILABLE: clients were shown the offset before, and it has not been truncated (H12)
+	// OFFSET_NOT_AVAILABLE: the offset is beyond the known log end, but clients were shown it before and it has not been truncated (H12)
+	FetchNotAvailable
 )
 
 var fetchResultNames = [...]string{"none", "read", "empty", "fenced", "unknown-epoch", "out-of-range", "diverging", "not-available"}
@@ -39,7 +40,7 @@ func (a FetchAnswer) String() string {
 }
 
 // Destructive reports whether the result makes a client discard its position or records. Before the proxy sends such a response, it must
-// re-read the ledger and the log's tail, because its own copy of them may be outdated (H12).
+// re-read the ledger and the end of the log, because its cached state may be outdated (H12).
 func (a FetchAnswer) Destructive() bool { return a == FetchOutOfRange || a == FetchDiverging }
 
 // CheckFetch validates a Fetch against the log that clients see, with a broker's checks in a broker's order. For FetchDiverging, the Entry
@@ -83,9 +84,9 @@ func (l *Log) CheckFetch(c FetchCheck) (FetchAnswer, Entry) {
 	return FetchRead, none
 }
 
-// TruncateTo returns the offset t to which a follower truncates its log, when the source responds with (epoch, end) to a query for the
-// follower's last epoch. If again is set, the follower must repeat the query with the newest epoch that remains
-// (AbstractFetcherThread.getOffsetTruncationState). localEnd is the follower's position.
+// TruncateTo returns the offset t to which a follower truncates its log, as Kafka's AbstractFetcherThread.getOffsetTruncationState does.
+// The follower has queried the source for the end of its last epoch, and (epoch, end) is the response. localEnd is the follower's position.
+// If again is set, the follower must repeat the query with the newest epoch that remains.
 //
 // If end is -1, the source doesn't have the epoch. Then t is -1, and the caller must find out why before it truncates.
 func (c Chain) TruncateTo(epoch int32, end, localEnd int64) (t int64, again bool) {
@@ -145,9 +146,9 @@ func (l *Log) HighWatermark(last Placed, hw, knownEnd int64) int64 {
 		return end // The response is empty, so there is no batch to count from.
 	}
 	if open := len(l.Spans) - 1; open >= 0 && last.Span == open && l.Spans[open].Kind == Native {
-		// The last batch lies in the range that clients have written since the failover. In that range, each further offset of the broker
-		// is one further offset for clients. In other ranges, hidden batches may lie below hw, and consumers would never reach a high
-		// watermark that included them (H14).
+		// The last batch lies in the range that clients have written since the failover. In that range, clients' offsets rise one for one
+		// with the broker's, so the distance to hw can be added. Other ranges may have hidden batches below hw. Consumers would never reach
+		// a high watermark that counted these batches (H14).
 		end = max(end, last.VEnd+hw-last.PEnd)
 	}
 	return end

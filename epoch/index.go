@@ -111,9 +111,9 @@ func (x *Index) DropBelow(p int64) {
 	x.s = append(x.s[:0], x.s[sort.Search(len(x.s), func(i int) bool { return x.s[i].P >= p }):]...)
 }
 
-// Follow removes the samples that became wrong when the partition's log changed from old to l. These are the samples at or above the start
-// of the first span that l has and old doesn't. Call Follow with every new snapshot of the log, before adding samples that were found with
-// that snapshot. Don't add samples that were found with an older snapshot.
+// Follow removes the samples that became wrong when the partition's log changed from old to l. It finds the first range of the log ([Span])
+// that is new in l, and removes the samples from that range's start on. Call Follow with every new snapshot of the log, before adding
+// samples that were found with that snapshot. Don't add samples that were found with an older snapshot.
 func (x *Index) Follow(old, l *Log) {
 	for i := range l.Spans {
 		s := &l.Spans[i]
@@ -132,12 +132,12 @@ func (x *Index) Follow(old, l *Log) {
 	}
 }
 
-// SeekV returns the broker's offset p at which to start reading for the clients' offset v, and the index of the span that contains p. All
-// visible batches that contain or follow v lie at or after p. If no span contains v, span is -1 and p is the first span's start. x may be
-// nil.
+// SeekV returns the broker's offset p at which to start reading for the clients' offset v. All visible batches that contain or follow v lie
+// at or after p. span is the index of the range in l.Spans that contains p. If no range contains v, span is -1 and p is the first range's
+// start. x may be nil.
 //
 // The caller reads from p, and classifies the batches with Walk(from, false). If x has a sample for the batch at p, from is that batch's
-// offset for clients, so the check for missing batches is exact from that batch on. Otherwise from is v.
+// offset for clients. The check for missing batches is then exact from that batch on. Otherwise from is v.
 func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	span = l.SpanAtV(v)
 	if span < 0 {
@@ -166,8 +166,8 @@ func (l *Log) SeekV(x *Index, v int64) (p, from int64, span int) {
 	return p, from, span
 }
 
-// SkipTo returns the first offset of the broker at or after p at which a visible batch may begin. It skips the hidden batches at the end of
-// each closed span whose PEnd is known (M7).
+// SkipTo returns the first offset of the broker at or after p at which a visible batch may begin. Each range of the log ([Span]) but the
+// newest may end with hidden batches. SkipTo skips these batches if the range's PEnd shows where they begin (M7).
 func (l *Log) SkipTo(p int64) int64 {
 	i := l.SpanAtP(p)
 	if i < 0 {
@@ -185,9 +185,9 @@ func (l *Log) SkipTo(p int64) int64 {
 // TimeIndex is a sparse in-memory index from timestamps, in ms, to the broker's offsets, for look-ups by time in a mirrored partition. The
 // broker's own time index can't be used, because it would also find hidden records (M8).
 //
-// The index stores the running maximum of the timestamps of the visible batches in consecutive spans. A running maximum never falls, so
-// only the sparseness limits the precision of a look-up. The index must contain no hidden batches. After a truncation, call DropFrom with
-// the first truncated batch, or start a new index.
+// The index stores the running maximum of the timestamps of consecutive visible batches. A running maximum never falls, so only the
+// sparseness limits the precision of a look-up. The index must contain no hidden batches. After a truncation, call DropFrom with the first
+// truncated batch, or start a new index.
 //
 // A TimeIndex is not safe for concurrent use. Create it with NewTimeIndex.
 type TimeIndex struct {
@@ -217,7 +217,8 @@ func (x *TimeIndex) Add(p, maxTs int64) bool {
 		return true
 	}
 	if n >= max(x.max, 2) {
-		// Two merged entries keep the first entry's p and the second entry's maximum, so look-ups still begin early enough.
+		// The index is full, so merge its entries in pairs. A merged entry keeps the first entry's offset and the second entry's timestamp,
+		// so look-ups still begin early enough.
 		out := x.e[:0]
 		for i := 0; i < n; i += 2 {
 			m := x.e[i]

@@ -2,17 +2,18 @@ package epoch
 
 import "errors"
 
-// Book is the part of a partition's state in the ledger that failovers, failbacks and truncations change: the partition's [State], its log
-// as clients see it, and the offsets up to which the log equals other clusters' logs. A changed Book is stored in one ledger write.
+// Book is the part of a partition's state in the ledger that failovers, failbacks and truncations change. It has the partition's [State],
+// its log as clients see it, and the offsets up to which that log equals other clusters' logs. These values must change together, so a
+// changed Book is stored in one ledger write.
 type Book struct {
 	State    State
 	Previous State // the state before FAILED
 	Log      *Log
 	Shadow   *Shadow  // the replacement log while a compacted topic is being rebuilt, and otherwise nil (H15)
 	Self     Identity // the identity of the destination's own log
-	// Lacks says that values of keys may be missing which the source still has, because a failover rebuilt the compacted log from local
-	// records only. Either the cleaner had removed these values in favour of hidden records, or an unfinished rebuild from the source was
-	// meant to restore them. The next copy from the source's log start brings the values back.
+	// Lacks says that the compacted log may be missing values that the source still has, because a failover rebuilt it from local records
+	// only. Either the cleaner had removed these values in favour of hidden records, or an unfinished rebuild from the source was meant to
+	// restore them. The next copy from the source's log start brings the values back.
 	Lacks bool
 	// Plain says that the topic was, or may have been, uncompacted at some time since this log was begun or last rebuilt in full. During
 	// that time, no instance checked whether hidden batches follow visible ones.
@@ -23,9 +24,9 @@ type Book struct {
 	Pairs  []Pair
 }
 
-// BeforeCut reports whether the current mirror has not yet truncated the log in LOG_ALIGNMENT. The log's newest span shows this: it is
-// native (written by clients) in a STOPPED partition, missing in an UNKNOWN partition, and mirrored after the truncation. So there is no
-// separately stored step that could contradict the log (F1, F10).
+// BeforeCut reports whether the current mirror has not yet truncated the log in LOG_ALIGNMENT. The result comes from the log itself, so no
+// separately stored flag can contradict the log (F1, F10). Before the truncation, the log's newest range ([Span]) is the one that clients
+// wrote, or the log has no range. The truncation opens a mirrored range.
 func (b Book) BeforeCut() bool {
 	s := b.Log.Open()
 	return s == nil || s.Kind == Native
@@ -47,8 +48,9 @@ func (b Book) To(s State) (Book, error) {
 	return b, nil
 }
 
-// Adopt returns the log of a partition that was never mirrored, in which clients see the broker's own offsets and epochs. The log has one
-// native span. broker is the known part of the leader's epoch history (see ChainWalk), and start is the log start offset.
+// Adopt returns the log of a partition that was never mirrored, in which clients see the broker's own offsets and epochs. The log has a
+// single range ([Span]), written by clients. broker is the known part of the leader's epoch history (see ChainWalk), and start is the log
+// start offset.
 func Adopt(broker Chain, start int64) *Log {
 	return &Log{
 		Spans: []Span{{Kind: Native, PEnd: -1}},
@@ -57,7 +59,7 @@ func Adopt(broker Chain, start int64) *Log {
 }
 
 // Join returns l with the leader epochs of clients' writes since the failover added to Chain and MaxEpoch. broker is the broker's own epoch
-// history. Call Join before any change that closes the span of these writes.
+// history. Call Join before any change that ends the range of these writes, such as a truncation.
 func (l *Log) Join(broker Chain) *Log {
 	n := *l
 	n.Chain = l.Joined(broker).AdvanceStart(l.Start)
@@ -68,20 +70,21 @@ func (l *Log) Join(broker Chain) *Log {
 // CutTo holds the arguments for truncating a mirrored partition's log: the offset to truncate to, and where the log currently ends. The
 // values must come from a fresh read of the log, never from memory, because the destination may have lost the log's tail unnoticed (F4d).
 type CutTo struct {
-	T      int64 // the offset to truncate to, rounded down to a batch; at the log end, only a new span is opened
+	// the offset to truncate to, rounded down to a batch's base offset; if it is the log end, a new span begins but no record is hidden
+	T      int64
 	VEnd   int64 // the end of the last visible batch; if it is above T, the truncation hides visible records
 	PEnd   int64 // the broker's log end offset
 	PEpoch int32 // the destination's leader epoch
 	Gen    int16 // the new span's number, from NextGeneration
-	// MoveStart lowers the log start that clients see to the truncation offset, if that offset is lower. It is set when the source has lost
-	// records (see [Truncation]), because the source has other records at these offsets. It is not set for a truncation to the base of the
-	// batch that contains the log start (F8).
+	// MoveStart allows the truncation to lower the log start that clients see, if the truncation offset lies below that start. It is set
+	// when the source has lost records (see [Truncation]), because the source then has other records at these offsets. It is not set if the
+	// truncation only goes back to the beginning of the batch in which the log starts (F8).
 	MoveStart bool
 }
 
-// Cut truncates the log to c.T, by opening a new span at that offset. It also truncates the leader epoch history, and lowers the last
-// mirrored offsets in b.Pairs. If it hides visible records, it raises the leader epoch that clients see, so that consumers validate their
-// positions (M2). If clients wrote the newest span, b.Log must be a result of Join.
+// Cut truncates the log to c.T, by opening a new range ([Span]) at that offset. It also truncates the leader epoch history, and lowers the
+// last mirrored offsets in b.Pairs. If it hides visible records, it raises the leader epoch that clients see, so that consumers validate
+// their positions (M2). If clients wrote the end of the log, b.Log must be a result of Join.
 func (b Book) Cut(c CutTo) (Book, error) {
 	truncate := b.Log.Cut
 	if c.T < c.VEnd {
@@ -105,7 +108,7 @@ func (b Book) Cut(c CutTo) (Book, error) {
 	return b, nil
 }
 
-// Empty hides all records, and restarts the log at the source's log start. The log's history gets the new id lineage, and all last mirrored
+// Empty hides all records, and restarts the log at the source's log start. lineage is the new id of the log's history. All last mirrored
 // offsets in b.Pairs become void.
 func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 	n, err := b.Log.Restart(start, c.PEnd, c.PEpoch, c.Gen)
@@ -125,21 +128,23 @@ func (b Book) Empty(start int64, c CutTo, lineage string) (Book, error) {
 // the instance that mirrors the partition must wait for that process.
 type Instance struct {
 	ID string
-	// the latest state change of the partition (its state epoch) that the instance has acknowledged, after finishing its writes in flight
-	// (H10)
+	// Taken is the number of the partition's latest state change that the instance has acknowledged. An instance acknowledges a change only
+	// after finishing its writes in flight (H10).
 	Taken int64
 	// LeaseOver says that the instance's lease and the request timeout have both run out. The instance then serves no
 	// clients and has no client write in flight.
 	LeaseOver bool
 }
 
-// Awaited returns the ids of the instances that have not yet acknowledged the state change with the number need. It skips instances whose
-// lease has expired, unless known is set. The caller sets known if the mirror supports unclean leader elections, because LOG_ALIGNMENT and
-// ULE_RECOVERY may then end only when every registered instance has read the truncation.
-func Awaited(all []Instance, need int64, known bool) []string {
+// Awaited returns the ids of the instances that have not yet acknowledged a partition's state change. need is the number of that change.
+// Instances whose lease has expired are omitted, unless includeExpired is set.
+//
+// The caller sets includeExpired if the mirror supports unclean leader elections. LOG_ALIGNMENT and ULE_RECOVERY may then end only when
+// every registered instance has read the truncation.
+func Awaited(all []Instance, need int64, includeExpired bool) []string {
 	var ids []string
 	for _, i := range all {
-		if i.Taken < need && (known || !i.LeaseOver) {
+		if i.Taken < need && (includeExpired || !i.LeaseOver) {
 			ids = append(ids, i.ID)
 		}
 	}
@@ -147,8 +152,9 @@ func Awaited(all []Instance, need int64, known bool) []string {
 }
 
 // ChainWalk is an iterator that discovers a partition's leader epoch history on a broker, one epoch at a time, because no API lists that
-// history (M25). Until Done, the caller reads the batch at the offset Read, passes the batch's epoch to Batch, sends OffsetForLeaderEpoch
-// for that epoch, and passes the end offset to Answer.
+// history (M25). Until Done returns true, the caller repeats these steps:
+//   - Read the batch at the offset that [ChainWalk.Read] returns, and pass the batch's epoch to [ChainWalk.Batch].
+//   - Send OffsetForLeaderEpoch for that epoch, and pass the end offset to [ChainWalk.Answer].
 type ChainWalk struct {
 	at, end int64
 	c       Chain

@@ -5,18 +5,18 @@ import (
 	"sort"
 )
 
-// MaxSpans limits the number of spans in a Log, and so the size of the ledger entry that holds the Log. A partition that would need more
-// spans becomes FAILED. DropBelow keeps ordinary partitions far below the limit.
+// MaxSpans limits the number of ranges ([Span]) in a Log, and so the size of the ledger entry that holds the Log. A partition that would
+// need more ranges becomes FAILED. DropBelow keeps ordinary partitions far below the limit.
 const MaxSpans = 10_000
 
-// Log is the virtual log of one mirrored partition, as stored in the ledger. It declares which batches in the destination broker's log are
-// visible to clients, and at which offsets and leader epochs. For that it lists ranges of the broker's log ([Span]) and the leader epoch
-// history.
+// Log describes one mirrored partition's log as clients see it, and is stored in the ledger. It declares which batches in the destination
+// broker's log are visible to clients, and at which offsets and leader epochs. For that it lists ranges of the broker's log ([Span]) and
+// the leader epoch history.
 //
 // A Log is an immutable snapshot, so methods that change something return a new *Log.
 //
-// The hole before a span's first batch is counted from the span's VStart. The hole before any other batch is counted from the
-// [Batch.ChainEnd] of the previous visible batch.
+// Each mirrored batch's header has the size of the hole before the batch. For a span's first batch, the hole begins at the span's VStart.
+// For any other batch, it begins at the [Batch.ChainEnd] of the previous visible batch.
 type Log struct {
 	Spans []Span `json:"spans"`
 	Chain Chain  `json:"chain"`
@@ -27,15 +27,15 @@ type Log struct {
 	// MaxEpoch is the highest leader epoch that was ever in Chain, or that clients saw after a failover. It includes truncated epochs and
 	// never falls, so that no epoch is used twice (F2).
 	MaxEpoch int32 `json:"maxEpoch"`
-	// LastGen is the latest generation (span number) that was assigned. It is kept after its span is removed, because a new span with the
-	// same number would make delayed writes of the old span visible.
+	// LastGen is the latest generation that was assigned. A generation is the number of a [Span], which the span's batches have in their
+	// headers. LastGen is kept after its span is removed, because a new span with the same number would make delayed writes of the old span
+	// visible.
 	LastGen int16 `json:"lastGen"`
 }
 
 // Validate checks the invariants of a Log, and returns an error for the first one that is broken:
-//
-//   - The spans rise strictly in VStart and PStart, and their PEpoch never falls.
-//   - No two spans have the same generation number.
+//   - The log's ranges (spans) rise strictly in VStart and PStart, with the one exception that [Span] describes. Their PEpoch never falls.
+//   - No two mirrored spans have the same generation number.
 //   - The leader epoch history rises strictly, and MaxEpoch is at least its newest epoch.
 func (l *Log) Validate() error {
 	if len(l.Spans) > MaxSpans {
@@ -108,7 +108,7 @@ func (l *Log) validateSpan(i int) error {
 	return nil
 }
 
-// Open returns the newest span, to which batches are appended, or nil if the log has no spans.
+// Open returns the log's newest range, to which batches are appended, or nil if the log has no range.
 func (l *Log) Open() *Span {
 	if len(l.Spans) == 0 {
 		return nil
@@ -142,7 +142,7 @@ func (l *Log) Shown(pe int32) int32 {
 	return pe + l.Bump
 }
 
-// vLimit returns the first of the clients' offsets that lies beyond span i.
+// vLimit returns the offset, as clients see it, at which the range l.Spans[i] must end.
 func (l *Log) vLimit(i int) int64 {
 	if i+1 < len(l.Spans) {
 		return l.Spans[i+1].VStart
@@ -183,8 +183,9 @@ func (l *Log) EpochAhead(e, shown int32) bool {
 	return e > l.MaxEpoch && e > l.Chain.Newest() && e <= shown
 }
 
-// Joined returns the full leader epoch history: l.Chain, followed by the epochs of clients' writes since the failover, if the newest span
-// holds such writes. broker is the history in the broker's own offsets and epochs, which Joined translates to those that clients see.
+// Joined returns the full leader epoch history. If clients wrote the end of the log, that is l.Chain followed by the epochs of their
+// writes. Otherwise it is l.Chain alone. broker is the history in the broker's own offsets and epochs, which Joined translates to those
+// that clients see.
 func (l *Log) Joined(broker Chain) Chain {
 	s := l.Open()
 	if s == nil || s.Kind != Native {

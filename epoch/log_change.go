@@ -10,7 +10,7 @@ func (l *Log) clone(spans int) *Log {
 	return &n
 }
 
-// Cut truncates the log to the clients' offset t, by opening a mirrored span with the generation number gen. The span begins at the
+// Cut truncates the log to the clients' offset t, by opening a new mirrored range (span) with the number gen. The span begins at the
 // broker's log end pEnd, under the destination's leader epoch pe. The caller rounds t down to a batch's base offset. Cut deletes nothing,
 // but the batches at and above t are hidden once the result is in the ledger.
 //
@@ -35,11 +35,12 @@ func (l *Log) CutLive(t, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// OpenNative opens the span that clients write to after a failover. The span begins at the clients' offset t, the first offset that was not
-// mirrored. In the broker's log it begins at pEnd, the end of the batch that the failover has appended.
+// OpenNative opens the range of the log (span) that clients write to after a failover. For clients, the span begins at t, the first offset
+// that was not mirrored. In the broker's log it begins at pEnd, the end of the batch that the failover has appended.
 //
-// OpenNative raises Bump by at least step, and far enough that clients see a leader epoch above MaxEpoch. So no epoch is ever used for two
-// different records at one offset (F2, M1). The span keeps that Bump for good.
+// Bump is the number that the proxy adds to the broker's leader epoch. OpenNative raises Bump by at least step, and far enough that clients
+// see a leader epoch above MaxEpoch. So no epoch is ever used for two different records at one offset (F2, M1). The span keeps that Bump
+// for good.
 func (l *Log) OpenNative(t, pEnd int64, pe, step int32) (*Log, error) {
 	if step < 0 {
 		return nil, fmt.Errorf("epoch: bump step %d is negative", step)
@@ -120,8 +121,9 @@ func (l *Log) Restart(start, pEnd int64, pe int32, gen int16) (*Log, error) {
 	return n, nil
 }
 
-// WithLiveEnd stores p as the broker's offset at which the visible batches end in the span that a truncation has just closed. Readers can
-// then skip the hidden rest of that span (M7). WithLiveEnd clamps p to the span's range, and does nothing if no span is closed.
+// WithLiveEnd is called after a truncation has ended a range of the log (span). It stores p as the broker's offset at which that span's
+// visible batches end, so that readers can skip the hidden rest (M7). WithLiveEnd clamps p to the span's bounds. It does nothing if the log
+// has fewer than two spans.
 func (l *Log) WithLiveEnd(p int64) *Log {
 	i := len(l.Spans) - 2
 	if i < 0 {
@@ -163,7 +165,7 @@ func (l *Log) AdvanceStart(n int64) *Log {
 	return &c
 }
 
-// DropBelow drops the spans that lie wholly below the broker's log start pStart. The newest span always stays.
+// DropBelow drops the log's ranges that lie wholly below the broker's log start pStart. The newest range always stays.
 func (l *Log) DropBelow(pStart int64) *Log {
 	i := 0
 	for i+1 < len(l.Spans) && l.Spans[i+1].PStart <= pStart {
@@ -177,9 +179,9 @@ func (l *Log) DropBelow(pStart int64) *Log {
 	return &n
 }
 
-// NextGeneration returns the next free generation number for a new span, wrapping at MaxGeneration, or an error if none is free. A number
-// is free if no span has it and the function used returns false for it. used reports whether batches with that number may remain in the log
-// or may still arrive. used may be nil.
+// NextGeneration returns the next free generation, or an error if none is free. A generation is the number of a mirrored range of the log
+// ([Span]), and wraps at MaxGeneration. A number is free if no span has it and the function used returns false for it. used reports whether
+// batches with that number may remain in the log or may still arrive. used may be nil.
 func (l *Log) NextGeneration(used func(int16) bool) (int16, error) {
 	taken := make(map[int16]bool, len(l.Spans))
 	last := l.LastGen

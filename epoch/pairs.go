@@ -9,8 +9,8 @@ import (
 // compares identities, so that it never applies a stored last mirrored offset to a log that was recreated or emptied since (H7).
 //
 // The ids are opaque and are only compared for equality, except that CheckLoop orders cluster ids. TopicID is "" on a cluster without topic
-// ids. Lineage is "" until Lockstep first empties the log or truncates it in LOG_ALIGNMENT. The first ledger entry of an existing topic
-// keeps that value, so that each [Pair] that was written earlier stays valid.
+// ids. Lineage is "" until Lockstep first empties the log or truncates it in LOG_ALIGNMENT. An existing topic keeps the empty Lineage in
+// its first ledger entry, so that last mirrored offsets that were stored earlier stay valid.
 type Identity struct {
 	Cluster string
 	TopicID string
@@ -19,8 +19,8 @@ type Identity struct {
 	// truncates it, because it may then be mirrored from a third cluster (Renew). A [Pair] with the old id stays valid up to the truncation
 	// offset.
 	Before []Past
-	// OwnTopicID is the brokers' id of the topic, if the Lockstep in front of these brokers shows another id in TopicID. An older [Pair]
-	// has the brokers' id (W1).
+	// OwnTopicID is the brokers' own id of the topic, if Lockstep shows clients another id (TopicID). A last mirrored offset ([Pair]) that
+	// was stored earlier may still have the brokers' id (W1).
 	OwnTopicID string
 }
 
@@ -31,10 +31,12 @@ type Past struct {
 	Below   int64  `json:"below"`
 }
 
-// maxPast limits the length of Identity.Before. A [Pair] with an even older history id is void.
+// maxPast limits how many earlier history ids a log remembers in Identity.Before. A last mirrored offset that was stored with an even older
+// id is void.
 const maxPast = 16
 
-// Renew returns id with the new history id lineage, after a truncation to t. The records below t still belong to the older histories.
+// Renew returns id after a truncation to t, with lineage as the new id of the log's history. The records below t still belong to the older
+// histories too.
 func (id Identity) Renew(lineage string, t int64) Identity {
 	n := id
 	n.Lineage = lineage
@@ -59,8 +61,8 @@ func lowerPast(past []Past, t int64) []Past {
 // The copy and its source share the records with epoch <= LME and offset < LMO, so a failback truncates the rest (E3, E4). Cluster, TopicID
 // and Lineage identify the source's log as it was at that time.
 //
-// A Pair changes only in the ledger write of a truncation, or in a failover of a log that LOG_ALIGNMENT has already truncated. An earlier
-// failover would store a Pair for records that were never compared (F1).
+// A Pair changes only in the ledger write of a truncation or of a failover. A failover changes it only if LOG_ALIGNMENT has already
+// truncated the log. Otherwise the Pair would cover records that were never compared with the source (F1).
 type Pair struct {
 	Cluster string
 	TopicID string
@@ -137,9 +139,9 @@ const (
 	HeldByUs     PairHolder = "own"    // this cluster has mirrored the source before (M4)
 )
 
-// ChoosePair returns the last mirrored epoch and offset by which LOG_ALIGNMENT truncates the local log. There are two candidates: the Pair
-// that the source has stored about the local log, and the Pair that this cluster has stored about the source's log. Each proves a common
-// prefix, so ChoosePair returns the larger one (M4).
+// ChoosePair returns the last mirrored epoch and offset by which LOG_ALIGNMENT truncates the local log. The source may have stored such a
+// Pair about the local log, and this cluster may have stored one about the source's log. Each Pair proves that the logs share a prefix, so
+// ChoosePair returns the larger one (M4).
 func ChoosePair(sources []Pair, us Identity, own []Pair, source Identity) (Pair, PairHolder) {
 	s := ValidPair(sources, us)
 	o := ValidPair(own, source)
@@ -177,8 +179,8 @@ func LowerPairs(pairs []Pair, chain Chain, t int64, emptied bool) []Pair {
 	return out
 }
 
-// SetPair returns pairs with p as the only element for p's cluster. The dropped elements are about that cluster's former topics and
-// histories. They could become valid again only through Identity.Before, and in that case p covers more records.
+// SetPair returns pairs with p as the only last mirrored offset for p's cluster. The dropped elements are about former topics and former
+// log histories of that cluster. Even if such an element is still valid through Identity.Before, p covers more records.
 func SetPair(pairs []Pair, p Pair) []Pair {
 	out := slices.DeleteFunc(slices.Clone(pairs), func(q Pair) bool { return q.Cluster == p.Cluster })
 	return append(out, p)
@@ -197,7 +199,7 @@ const (
 )
 
 // SourceRecord is a partition's state as read from the source cluster's ledger, or the reason why it could not be read. A mirror uses it to
-// detect mirror loops, and to find the offset at which the source's copy ended at its failover.
+// detect mirror loops. If the source was itself a copy before, a failback finds in it how far that copy had got.
 type SourceRecord struct {
 	Reading Reading
 	Err     string // for Unreadable and Garbled: what went wrong, with the entry's key
@@ -214,8 +216,8 @@ type SourceRecord struct {
 	// StoppedAt is the time, in ms, of the source's failover. It is 0 if no failover is known.
 	StoppedAt int64
 	Pairs     []Pair
-	// OwnTopicID is the brokers' id of the topic, if the source's Lockstep shows another id in TopicID. An older [Pair] has the brokers' id
-	// (W1).
+	// OwnTopicID is the brokers' own id of the topic, if the source's Lockstep shows clients another id (TopicID). A last mirrored offset
+	// ([Pair]) that was stored earlier may still have the brokers' id (W1).
 	OwnTopicID string
 }
 
@@ -265,9 +267,9 @@ const (
 // detects the other. Repeat the call while mirroring, because clusters can be added upstream.
 //
 // A FAILED source is treated as mirroring, because a retry resumes its mirroring (F13). If only one cluster has truncated its log, that
-// cluster continues and the other fails. Otherwise the cluster with the largest id in the loop fails, and the others wait for that. Once
-// that cluster is FAILED without having truncated, it may be mirrored. This is safe, because it repeats the check before it truncates, and
-// then finds the loop.
+// cluster continues and the other cluster fails. Otherwise the cluster with the largest id in the loop fails, and the other clusters wait
+// for that failure. A cluster that has failed in this way without truncating may be mirrored. That is safe, because the failed cluster
+// repeats the check before it truncates, and then finds the loop.
 func CheckLoop(us string, before bool, cluster string, s SourceRecord) LoopVerdict {
 	if s.Reading != Present || !s.State.Active() {
 		return LoopNone // The source mirrors no other cluster.

@@ -4,19 +4,19 @@ package epoch
 // clients see, and the next source offset to copy. After a restart or an error, a [Recovery] reads on from that batch instead of reading
 // the whole log.
 //
-// An instance that lowers the position must open a new span with Cut, even if it hides no visible record. The new span shows a Recovery
-// that Position is outdated.
+// An instance that lowers the position must call [Log.Cut], even if that hides no visible record. Cut opens a new range of the log, by
+// which a Recovery recognises that the stored Position is outdated.
 type Checkpoint struct {
 	Gen       int16
 	V         int64 // the end, in clients' offsets, of the last visible batch that is confirmed below the high watermark
-	ChainEnd  int64 // that batch's Batch.ChainEnd, from which the hole before the next batch is counted
-	P         int64 // that batch's end in the broker's offsets
+	ChainEnd  int64 // the source offset at which the hole after the last visible batch begins (Batch.ChainEnd)
+	P         int64 // the end of the last visible batch, in the broker's offsets
 	Position  int64 // the first source offset that is neither mirrored nor skipped yet
 	EndShown  int64 // the highest log end that clients were shown since the last truncation
 	LastEpoch int32 // the epoch of the last batch fetched from the source, even if the batch was skipped
 	Open      bool  // a source transaction is open at Position
-	// Under is the generation number of the span that was newest when Position was stored. That span may have no visible batch yet. 0 means
-	// the same as Gen.
+	// Under is the generation number of the log's newest range ([Span]) at the time when Position was stored. That range may have no
+	// visible batch yet. 0 means that the number equals Gen.
 	Under int16
 }
 
@@ -31,8 +31,8 @@ type RecoverInput struct {
 	// request. Batches at or after that offset are ignored, because a batch before them may be missing (H2).
 	Unsure     bool
 	UnsureBase int64
-	// MayLand says that a Produce request of this instance, or of the partition's previous owner, may still reach the broker. It is false
-	// only after a clean hand-over with nothing in flight.
+	// MayLand says that a Produce request may still reach the broker, from this instance or from the instance that mirrored the partition
+	// before. It is false only after a clean hand-over with nothing in flight.
 	MayLand bool
 	// CleanedBelow is the broker's offset below which the cleaner may have removed batches, so that a missing batch is no sign of a loss.
 	// It is 0 unless the topic is compacted.
@@ -41,8 +41,8 @@ type RecoverInput struct {
 	Checkpoint *Checkpoint
 }
 
-// Basis says from which evidence a [Recovery] has derived the offset at which mirroring resumes: a batch in the log, the checkpoint in the
-// ledger, or the stored start of a range of the log.
+// Basis says from which evidence the mirror has derived the offset at which it resumes copying a partition ([Recovery]). The evidence is a
+// batch in the log, the progress stored in the ledger, or the stored start of a range of the log.
 type Basis string
 
 // These are the kinds of evidence.
@@ -77,8 +77,8 @@ type DeadBehind struct {
 // Any reports whether a compacted topic needs a repair.
 func (d DeadBehind) Any() bool { return d.SameBelow+d.Foreign > 0 }
 
-// Left counts the hidden batch b, which is followed by visible records with the offsets [from, to). It ignores b if b matches the epoch
-// history c and lies within that range, because a visible copy of b then follows.
+// Left adds the hidden batch b to the counts. Visible records with the offsets [from, to) follow b in the broker's log. Left ignores b if b
+// matches the leader epoch history c and lies within these offsets, because b then has a visible copy.
 func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	top := b.V + max(b.Count, b.VCount, 1) - 1
 	switch {
@@ -99,8 +99,8 @@ func (d *DeadBehind) Left(b Batch, c Chain, from, to int64) {
 	}
 }
 
-// sameBranch reports whether b is a copy of records from the source log whose epoch history is c, and not from a log that has diverged. top
-// is the source offset of b's last record.
+// sameBranch reports whether the mirrored batch b matches the leader epoch history c. If it doesn't, b may come from a log that has
+// diverged. top is the source offset of b's last record.
 func (c Chain) sameBranch(b *Batch, top int64) bool {
 	if !b.Stamped || b.Flags&^KnownFlags != 0 {
 		return false // The header has no source offset that this version can read, so the batch's origin is unknown.
@@ -109,33 +109,35 @@ func (c Chain) sameBranch(b *Batch, top int64) bool {
 	return c.At(b.V) == b.Epoch && c.At(top) == b.Epoch
 }
 
-// Recovered is the result of re-reading a partition's log on the destination ([Recovery]): where the visible records end, and the source
-// offset, Position, at which the mirror resumes copying.
+// Recovered is the result of re-reading a partition's log on the destination ([Recovery]). It says where the visible records end, and at
+// which source offset (Position) the mirror resumes copying.
 //
-// If NewGeneration is set, the mirror must first store a truncation, Cut(Position, PEnd, …). The new span may begin below Position.
+// If NewGeneration is set, the mirror must first store a truncation to Position ([Log.Cut]). That truncation may go below Position.
 type Recovered struct {
 	Basis    Basis
 	Last     Placed // the last visible batch, if Basis is BasisLog
 	VEnd     int64  // the log end that clients see
 	Position int64  // the next source offset to mirror; at least VEnd
-	ChainEnd int64  // the offset from which the hole before the next batch is counted, unless a new span is opened
+	ChainEnd int64  // the source offset at which the hole before the next mirrored batch begins, unless the log is truncated first
 	// LastChainEnd is the Batch.ChainEnd of the last visible batch. The next checkpoint needs it, because a checkpoint's Gen, P and
 	// ChainEnd describe one batch. It equals ChainEnd unless the newest span has no batch yet.
 	LastChainEnd int64
 	LivePEnd     int64 // the broker's offset at which the visible batches end, or -1 if none is left
 	// LastEpoch is the newest epoch below Position, or -1 for an empty log. The next fetch sends it.
 	LastEpoch int32
-	Open      bool  // a source transaction is open at Position (M11)
-	ClosedV   int64 // the end, in clients' offsets, of the last visible batch read at whose end no transaction is open, or -1
-	// NeedVCount says that VEnd and Position may be too low, because the last batch is renumbered and was fed without its VCount. The
-	// caller must read the batch's records, Feed the batch again with VCount, and call Result again.
+	Open      bool // a source transaction is open at Position (M11)
+	// the end, in clients' offsets, of the last visible batch that was read and leaves no transaction open; -1 if there is none
+	ClosedV int64
+	// NeedVCount says that VEnd and Position may be too low. The mirror has renumbered the last batch's records, so the header doesn't show
+	// how many source offsets the batch covers. The caller must get that number from the records, Feed the batch again with VCount set, and
+	// call Result again.
 	NeedVCount bool
-	// NewGeneration says that the mirror must open a new span before it writes again. Why gives the reason.
+	// NewGeneration says that the mirror must open a new range of the log ([Log.Cut]) before it writes again. Why gives the reason.
 	NewGeneration bool
 	Why           string
 	Gap           bool // the recovery has read a batch whose predecessor is missing
-	// Lost says that the destination has lost the tail of its log. The sign is that a confirmed batch or a span's start lies beyond the
-	// broker's log end, or after batches that are gone.
+	// Lost says that the destination has lost the last records of its log. The sign is that a confirmed batch, or the stored start of a
+	// [Span], lies beyond the broker's log end or after missing batches.
 	Lost  bool
 	Dead  DeadBehind
 	Count [int(Below) + 1]int // the number of batches read, for each classification
@@ -144,15 +146,15 @@ type Recovered struct {
 // Recovery is an iterator that searches a partition's log on the destination for the last batch that clients see. The mirror uses it after
 // a restart or an error, to find the offset at which to resume copying.
 //
-// It tries the newest span first, and then older spans. It reads each span forward, so that it can detect missing batches. It starts at the
-// checkpoint if the log has the checkpoint's batch, and otherwise at the span's start.
+// It tries the log's newest [Span] first, and then older spans. It reads each span forward, so that it can detect missing batches. It
+// starts at the batch of the stored [Checkpoint] if the log has that batch, and otherwise at the span's start.
 //
-// While Next returns a range, read the range and Feed each batch in the broker's order, including a first batch that begins before the
-// range. Then call Result.
+// While Next returns a range of offsets, read the range and Feed each batch in the broker's order. Include a first batch that begins before
+// the range. Then call Result.
 type Recovery struct {
 	l    *Log
 	in   RecoverInput
-	end  int64 // the lower of PEnd and UnsureBase; later batches are never made visible
+	end  int64 // the lower of PEnd and UnsureBase; the recovery treats later batches as hidden
 	span int   // the index of the span that is being read
 	from int64 // where the read in progress begins
 	w    *Walker
@@ -211,7 +213,8 @@ func (r *Recovery) checkpointSpan() int {
 	return -1
 }
 
-// checkpointLimit returns the upper bound that a later truncation puts on the checkpoint's position.
+// checkpointLimit returns the highest offset up to which the checkpoint's position is still valid. A truncation after the checkpoint was
+// stored lowers that offset.
 func (r *Recovery) checkpointLimit(cpSpan int) int64 {
 	for i := len(r.l.Spans) - 1; i > cpSpan; i-- {
 		if s := &r.l.Spans[i]; s.Kind == Mirrored && s.Gen == r.in.Checkpoint.Under && s.VStart <= r.in.Checkpoint.Position {
@@ -402,8 +405,8 @@ func (r *Recovery) Result() Recovered {
 
 	o.LastChainEnd = o.ChainEnd
 	if open := len(r.l.Spans) - 1; o.noBatchIn(open, cpSpan) {
-		// The newest span has no visible batch yet. Readers count the hole before a span's first batch from the span's start. If the mirror
-		// counted from an older batch, readers would mistake the difference for a lost batch.
+		// The newest span has no visible batch yet. Readers expect the hole before a span's first batch to begin at the span's start. If
+		// the mirror counted the hole from an older batch, readers would conclude that a batch is lost.
 		o.ChainEnd = r.l.Spans[open].VStart
 	}
 	if r.l.Open().Kind == Native {
@@ -436,9 +439,9 @@ func (r *Recovered) noBatchIn(open, cpSpan int) bool {
 	}
 }
 
-// resultWithoutVisible sets the position in o when no visible batch is left. It trusts a span's start or the checkpoint only if the
-// broker's log start has reached that place, which shows that retention removed the batches. A place beyond the log end means a loss, and
-// is never trusted (F9, M22).
+// resultWithoutVisible sets the position in o when no visible batch is left. The position then comes from the ledger: from the start of a
+// [Span], or from the checkpoint. Either is used only if the broker's log start has reached it, which shows that retention removed the
+// batches. An offset beyond the log end means a loss, and is never used (F9, M22).
 func (r *Recovery) resultWithoutVisible(o *Recovered, cp *Checkpoint, cpSpan int) {
 	o.Basis = BasisSpan
 	o.Position = r.l.Spans[0].VStart
@@ -455,9 +458,9 @@ func (r *Recovery) resultWithoutVisible(o *Recovered, cp *Checkpoint, cpSpan int
 	}
 	o.VEnd = o.Position
 
-	// The checkpoint is used instead of its batch if retention has removed the batch, but not if the broker has lost it. Without the
-	// checkpoint, the mirror would go back to the span's start and copy expired records again. If a later span starts at a higher offset,
-	// that start is used.
+	// If retention has removed the checkpoint's batch, the checkpoint still gives the position. Otherwise the mirror would go back to the
+	// span's start and copy expired records again. The checkpoint is not used if the broker has lost its batch, or if a later span starts
+	// at a higher offset.
 	expired := cpSpan >= 0 && cp.P <= r.in.PStart && cp.P <= r.in.PEnd
 	if expired && cp.V >= o.VEnd {
 		o.Basis = BasisCheckpoint
@@ -468,7 +471,7 @@ func (r *Recovery) resultWithoutVisible(o *Recovered, cp *Checkpoint, cpSpan int
 	}
 }
 
-// decideNewGeneration sets in o whether the mirror must open a new span before it writes, and why.
+// decideNewGeneration sets in o whether the mirror must open a new range of the log ([Span]) before it writes, and why.
 func (r *Recovery) decideNewGeneration(o Recovered) Recovered {
 	s := r.l.Open()
 	o.Lost = r.lostTail(s)
@@ -510,12 +513,12 @@ func (r *Recovery) lostTail(open *Span) bool {
 }
 
 // Skip raises the recovered position over offsets that the mirror had already skipped. Transaction markers and aborted records leave
-// nothing in the log, and a checkpoint can cover them only if they follow a mirrored batch. After a failback there may be no such batch:
-// the last visible batch may be a client's, or lie below the truncation offset.
+// nothing in the log. The checkpoint in the ledger can cover them only if they follow a mirrored batch. After a failback there may be no
+// such batch: the last visible batch may be a client's, or lie below the truncation offset.
 //
 // own is the progress that the instance remembers, with a Gen of -1 if it remembers no mirrored batch. bound is the broker's offset below
-// which the log's content is certain. Skip uses own only if the newest span is still the same, and if bound has reached that span's start.
-// Count the hidden batches before calling Skip, because hidden batches at the skipped offsets get no visible copy.
+// which the log's content is certain. Skip uses own only if it was made in the log's newest range ([Span]), and if bound has reached that
+// range's start. Count the hidden batches before calling Skip, because hidden batches at the skipped offsets get no visible copy.
 func (r *Recovered) Skip(l *Log, bound int64, own Checkpoint) {
 	// Only the last case raises the position. In the other cases, the mirror continues from the offset that the log and the checkpoint
 	// show.

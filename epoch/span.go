@@ -4,9 +4,10 @@ package epoch
 type Kind string
 
 const (
-	// Mirrored is the kind of span that the mirror writes. Its visible batches all have the span's generation number in their headers.
+	// Mirrored is the kind of range that the mirror writes. Each visible batch in such a range has the range's number ([Span].Gen) in its
+	// header.
 	Mirrored Kind = "mirrored"
-	// Native is the kind of span that clients write after a failover, while the partition is STOPPED.
+	// Native is the kind of range that clients write after a failover, while the partition is STOPPED.
 	Native Kind = "native"
 )
 
@@ -24,13 +25,16 @@ type Span struct {
 	PStart int64 `json:"ps"` // the first offset in the broker's log
 	// the destination's leader epoch when the span was opened; Log.OpenAtEnd stores the previous batch's epoch instead
 	PEpoch int32 `json:"pe"`
-	Bump   int32 `json:"bump,omitempty"` // for a native span: the constant that the proxy adds to the broker's leader epochs
+	// for a span that clients write: the constant that the proxy adds to the broker's leader epochs
+	Bump int32 `json:"bump,omitempty"`
 	// PEnd is the broker's offset at which the span's visible batches end, or -1 if that is unknown. It is set when the next span is opened
 	// (M7).
 	PEnd int64 `json:"pend"`
-	// Unmarked says that the failover appended no hidden batch before this native span. It is set only if earlier releases, which expect
-	// that batch, would misread the span. They mistake the cleaner's removal of the batch before the span for a loss (H4). They mistake a
-	// single hidden record before the span for the failover's batch (M17). They also reject a first span that has no offset of its own.
+	// Unmarked says that the failover appended no hidden batch before this range of clients' writes. Earlier releases expect such a batch.
+	// Unmarked is set only in the cases that they would misread:
+	//   - The cleaner may remove the batch before the span. They would mistake that for a loss (H4).
+	//   - A single hidden record lies before the span. They would mistake that record for the failover's batch (M17).
+	//   - The log's first span has no offset of its own. They would reject that span.
 	Unmarked bool `json:"unmarked,omitempty" since:"6"`
 }
 
@@ -40,7 +44,7 @@ const (
 	FlagRenumbered uint8 = 1 << 0
 	FlagLogAppend  uint8 = 1 << 1 // the source batch had timestamp type LogAppendTime
 	FlagOpen       uint8 = 1 << 2 // a source transaction is open at this batch's end (M11)
-	// the batch is never visible: it is a rewrite's padding, or the record that an earlier release appended at a failover
+	// the batch is never visible: it is padding that a detach wrote, or the record that an earlier release appended at a failover
 	FlagHidden       uint8 = 1 << 3
 	FlagTransaction  uint8 = 1 << 4 // reserved
 	KnownFlags             = FlagRenumbered | FlagLogAppend | FlagOpen | FlagHidden
@@ -49,8 +53,8 @@ const (
 	MaxVirtualOffset int64 = 1<<50 - 1
 )
 
-// Batch holds the header fields of one record batch in the destination broker's log, including the source offset and epoch that the mirror
-// stored in the header (the stamp). From these fields, a [Log] decides whether clients see the batch, and at which offset.
+// Batch holds the header fields of one record batch in the destination broker's log. For a mirrored batch, they include the source's offset
+// and epoch, which the mirror stored in the header. From these fields, a [Log] decides whether clients see the batch, and at which offset.
 type Batch struct {
 	P      int64 // the broker's base offset
 	Count  int64 // the number of the broker's offsets that the batch covers: lastOffsetDelta + 1
@@ -71,6 +75,7 @@ type Batch struct {
 // PEnd returns the broker's offset after the batch.
 func (b Batch) PEnd() int64 { return b.P + b.Count }
 
-// ChainEnd returns the source offset from which the hole before the next batch is counted. It depends only on the header, so that readers
-// can cheaply check for missing batches. For a renumbered batch it differs from the true end, which only the compressed records show.
+// ChainEnd returns the source offset at which the hole before the next batch begins. It depends only on the header, so that readers can
+// cheaply check for missing batches. If the mirror has renumbered the batch's records, the result may be below the batch's true end, which
+// only the compressed records show.
 func (b Batch) ChainEnd() int64 { return b.V + b.Count }

@@ -44,16 +44,16 @@ type Switch struct {
 	Lost    bool       `json:"lost,omitempty"` // the switch expects no response from the source (--lost)
 	// Raise is added to the source's leader epochs, for clients that have seen the destination's higher ones (W11).
 	Raise int32 `json:"raise,omitempty"`
-	// Keep is a switch sequence number. Partitions that a switch failed over at or before this number may have records that the source
-	// doesn't have. Only an operator may fail these partitions back.
+	// Keep is a value of Seq. If a switch failed a partition over while Seq was at most Keep, the partition may have diverged records. Only
+	// an operator may fail such a partition back.
 	Keep int64 `json:"keep,omitempty"`
 	// Leader is the id of the source cluster if the Lockstep at the source decides about the switch. LeaderSeq is the Seq in that
 	// Lockstep's ledger.
 	Leader    string `json:"leader,omitempty"`
 	LeaderSeq int64  `json:"leaderSeq,omitempty"`
 	// Claim and Unfenced are set only in an installation at two sites. Claim is the Seq at which the other cluster was last declared lost
-	// in this ledger. Unfenced says that the clients have left this cluster without their requests being made to wait first. Nothing is
-	// then truncated until an operator requests it.
+	// in this ledger. Unfenced says that the clients have left this cluster without the state FENCED, in which their requests would have
+	// waited. Nothing is then truncated until an operator requests it.
 	Claim    int64 `json:"claim,omitempty"`
 	Unfenced bool  `json:"unfenced,omitempty"`
 }
@@ -119,22 +119,24 @@ func (s Switch) SourceLost() Switch {
 
 // Follow adopts the switch state of the Lockstep in front of the source, whose mirror runs in the opposite direction. That Lockstep is
 // called the leader while it decides about the switch, and leader is its cluster's id. theirs is the leader's state, in which source and
-// destination are reversed. Follow returns false if theirs is not newer than the last adopted state, or if the two disagree about which
-// cluster the clients use.
+// destination are reversed.
+//
+// Follow returns false if theirs is not newer than the last adopted state. It also returns false for a new leader that disagrees with s
+// about which cluster the clients use.
 func (s Switch) Follow(leader string, theirs Switch) (Switch, bool) {
 	side := theirs.Side.Other()
 
 	// A new leader is accepted only when it begins a switch, and only if s has neither a switch under way nor a leader.
-	invited := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed
+	canAcceptLeader := s.Leader == "" && s.Settled() && theirs.Step == SwitchArmed
 	// Both states must agree on which cluster the clients use, unless no local state was ever stored.
 	agrees := s.Seq == 0 || s.Side == side
-	joins := invited && agrees
-	if !joins && (s.Leader != leader || theirs.Seq <= s.LeaderSeq) {
+	acceptsLeader := canAcceptLeader && agrees
+	if !acceptsLeader && (s.Leader != leader || theirs.Seq <= s.LeaderSeq) {
 		return s, false // The sender is not the leader of s, or its state is an old one, which would set the switch back.
 	}
 
 	if s.Side == SideDestination && side == SideSource && s.Step != SwitchHeld {
-		s.Keep = s.Seq // the clients have left the destination without their requests being made to wait first
+		s.Keep = s.Seq // The clients have left the destination without the state HELD, so the destination may have diverged records.
 	}
 	s.Seq++
 	s.Attempt = theirs.Attempt

@@ -8,8 +8,8 @@ type Txn struct {
 }
 
 // Unsettled describes the source's transactions whose outcome was unknown when a partition was failed over (R6). It is stored with the last
-// mirrored offset, so that a failback can truncate the transactions on which the two clusters differ. It never changes once a [Pair] points
-// to it.
+// mirrored offset, so that a failback can truncate the transactions on which the two clusters differ. An Unsettled must not be changed once
+// a [Pair] points to it.
 type Unsettled struct {
 	// LeftOut lists the transactions that were open at the failover, oldest first. The copy doesn't have their records, and the source may
 	// have committed them since.
@@ -46,18 +46,19 @@ func (p Pair) Part() bool { return p.Unsettled != nil && p.Unsettled.Part }
 func (a *Alignment) agreedOffset(pair Pair, holder PairHolder, same int64) (int64, AlignStep) {
 	t := min(same, a.Local.LSO)
 	leftOut := pair.LeftOut()
-	// An unclean election may have removed transaction markers from the local log after the other cluster had relied on them.
+	// An unclean election may have removed transaction markers from the local log, after the other cluster had mirrored these transactions
+	// as ended.
 	spanning := same < pair.LMO || pair.Part()
 	switch {
 	case holder != HeldBySource || !a.Transactions:
-		// The transactions that the failover left out can't be looked up: either they are in the source's log, or the caller doesn't
-		// support the look-up. So assume that each of them has committed.
+		// The failover did not copy the transactions that were still open. Their outcome can't be looked up: either it is in the source's
+		// log, or the caller doesn't support the look-up. So assume that each of them has committed.
 		if len(leftOut) > 0 {
 			t = min(t, leftOut[0].First)
 		}
 	case len(leftOut) > 0 && t < same && !a.Aborted:
-		// An open transaction lowers the truncation offset. If the failover has left that transaction out, aborting it makes both logs
-		// agree.
+		// A transaction is open in the local log, which lowers the truncation offset. The other cluster may not have copied that
+		// transaction before its failover. In that case, aborting the transaction makes both logs agree.
 		return 0, AlignStep{Do: AlignAbort, Pair: pair}
 	case a.Agreed != nil:
 		t = min(t, *a.Agreed)

@@ -16,8 +16,9 @@ const (
 	TruncAskEnd                         // send the source OffsetForLeaderEpoch for Epoch, and call Diverging
 	TruncAskLSO                         // send the source ListOffsets(latest, read_committed) until it responds, and call Stable
 	TruncAskEnds                        // query the source for its log start and end, and call Ranged
-	TruncCut                            // truncate to T with MoveStart, and skip ULE_RECOVERY, because no visible record is affected
-	// truncate to T with MoveStart, and stay in ULE_RECOVERY until all instances have read the truncation
+	// truncate to T with CutTo.MoveStart set, and skip ULE_RECOVERY, because no visible record is affected
+	TruncCut
+	// truncate to T with CutTo.MoveStart set, and stay in ULE_RECOVERY until all instances have read the truncation
 	TruncULE
 	TruncShadow // do the same as for TruncULE, and also rebuild the compacted log (H15)
 	// retention has removed the records at the position, so call Log.Restart with T and report the gap
@@ -71,9 +72,9 @@ func (x *Truncation) ensureStarted() {
 	}
 }
 
-// Diverging processes the DivergingEpoch of a Fetch response, or the response to OffsetForLeaderEpoch, which is (-1, -1) if the source
-// doesn't have the epoch. Next may then request further rounds, each for the newest epoch that remains after the truncation so far. Even an
-// end that equals the local end can require a truncation (the case "flip").
+// Diverging processes the DivergingEpoch of a Fetch response, or the response to OffsetForLeaderEpoch. The latter is (-1, -1) if the source
+// doesn't have the epoch. Next may then request further queries, each for the newest epoch that remains after the truncation so far. Even
+// an end that equals the local end can require a truncation, if the epoch differs (see "flip" in testdata/ule.txt).
 func (x *Truncation) Diverging(epoch int32, end int64) {
 	x.ensureStarted()
 	x.queryEpoch = -1
@@ -178,7 +179,7 @@ func (x *Truncation) Next() TruncStep {
 	case t >= x.Position:
 		return TruncStep{Do: TruncGoOn}
 	case x.t >= x.VEnd, x.VEnd <= x.Start:
-		// the source has lost no visible record; if t is lower than x.t, the destination has lost the difference
+		// The source has lost no visible record. If t is lower than x.t, the records in between were lost by the destination.
 		return TruncStep{Do: TruncCut, T: t}
 	case !x.Support:
 		return TruncStep{

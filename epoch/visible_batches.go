@@ -7,17 +7,18 @@ type Verdict uint8
 // These are the classifications of a batch. The zero value is not a classification.
 const (
 	Live Verdict = iota + 1
-	// the span number in the batch's header is not that of its span, because the batch was delayed or truncated
+	// the batch's header has the number of another range of the log (span), because the batch was delayed or truncated
 	DeadGeneration
-	DeadEpoch // the broker's leader epoch doesn't fit the span or, in a closed native span, the epoch history
+	// the broker's leader epoch in the batch doesn't fit the batch's span or, in an older span of clients' writes, the epoch history
+	DeadEpoch
 	DeadRange // the broker's or the source's offset of the batch lies outside of every span, or outside of its own span
 	Foreign   // a batch in a mirrored range that the mirror didn't write: a client has bypassed the proxy
 	Late      // a mirrored batch that arrived after the failover, in the range that clients write
-	Hidden    // padding from a rewrite, or the batch that earlier releases appended at a failover
+	Hidden    // padding that a detach wrote, or the batch that earlier releases appended at a failover
 	Duplicate // the batch's source offset is below the end of the previous visible batch
 	Gap       // an earlier batch of the same span was lost, so this batch doesn't continue the log
 	Invalid   // the batch has flags or numbers that this version doesn't support; readers refuse it with a reason
-	Below     // the batch is visible, but ends at or below the position at which an inexact walk began
+	Below     // the batch is visible, but ends at or below the reader's position, so the reader doesn't need it
 )
 
 var verdictNames = [...]string{
@@ -80,7 +81,7 @@ func (l *Log) classify(i int, b *Batch) (Placed, Verdict) {
 	return pl, Live
 }
 
-// classifyNative classifies a batch in the span s, which clients wrote after a failover. i is the index of s.
+// classifyNative classifies a batch in the range s, which clients wrote after a failover. i is the index of s in l.Spans.
 func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdict) {
 	if b.Stamped {
 		if b.Flags&FlagHidden != 0 {
@@ -119,8 +120,9 @@ func (l *Log) classifyNative(i int, s *Span, b *Batch, pl Placed) (Placed, Verdi
 	return pl, Live
 }
 
-// sameEpoch reports whether a batch that clients wrote in a closed span has the epoch that the log's epoch history lists for its offset.
-// The two epochs can differ after the unclean election of a replica that has other records at these offsets.
+// sameEpoch reports whether a batch has the leader epoch that the log's epoch history lists for its offset. It is used for batches that
+// clients wrote, in any range of the log but the newest. The two epochs can differ after the unclean election of a replica that has other
+// records at these offsets.
 func (l *Log) sameEpoch(pl Placed) bool {
 	e := l.Chain.At(max(pl.V, l.Start))
 	return e == -1 || e == pl.Epoch || pl.Epoch < 0
@@ -144,12 +146,12 @@ type Walker struct {
 
 // Walk returns a Walker that begins at the clients' offset v.
 //
-// If exact is set, v must be the [Batch.ChainEnd] of the preceding visible batch. The mirror and its recovery know that offset. So does a
-// reader that continues at the ChainEnd of an earlier walk in the same span.
+// If exact is set, v must be the [Batch.ChainEnd] of the preceding visible batch. The mirror and its recovery have that offset. So does a
+// reader that continues an earlier walk in the same [Span].
 //
-// Otherwise v may be any position of a reader. The first visible batch must then contain v, or its hole must reach down to v or be
-// HoleMore. From that batch on, the check for missing batches is exact. v must not lie above the end of the last visible batch, which only
-// an exact walk can find.
+// Otherwise v may be any position of a reader. The first visible batch, or the hole before it, must then contain v. A hole of unknown size
+// (HoleMore) is accepted too. From that batch on, the check for missing batches is exact. v must not lie above the end of the last visible
+// batch, which only an exact walk can find.
 func (l *Log) Walk(v int64, exact bool) *Walker {
 	return &Walker{l: l, span: -2, end: v, expect: v, startInexact: !exact}
 }
@@ -164,17 +166,18 @@ func (w *Walker) Lenient(p int64) *Walker {
 // V returns the clients' offset after the last visible batch, or the start position if no batch has been visible yet.
 func (w *Walker) V() int64 { return w.end }
 
-// ChainEnd returns the offset at which the hole before the next batch must begin. It equals V, except after a renumbered batch and at a
-// span's start.
+// ChainEnd returns the offset at which the hole before the next batch must begin. It equals V, except at the start of a [Span], and after a
+// batch whose records the mirror has renumbered.
 func (w *Walker) ChainEnd() int64 { return w.expect }
 
 // Broken reports whether the walker has found that a batch of its current span is missing.
 func (w *Walker) Broken() bool { return w.gapFound }
 
-// Next classifies the next batch. After one Gap, every later batch of that span that would be visible is a Gap too.
+// Next classifies the next batch. Once it has found a missing batch (Gap), it returns Gap for every later batch of the same [Span] that
+// would otherwise be visible.
 //
-// The header of a renumbered batch without VCount may show an end at or below the reader's position. Next returns such a batch as Live with
-// VEnd <= V(), because only the batch's records show whether it contains the position.
+// If the mirror has renumbered a batch's records and b.VCount is unknown, the header may show an end at or below the reader's position.
+// Next returns such a batch as Live with VEnd <= V(), because only the records show whether the batch contains the position.
 func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	l := w.l
 	i := w.span
@@ -201,7 +204,7 @@ func (w *Walker) Next(b Batch) (Placed, Verdict) {
 	return pl, w.checkContinuity(&b, pl.VEnd)
 }
 
-// spanHoldsP reports whether physical offset p lies in span i. A negative i stands for no span.
+// spanHoldsP reports whether the broker's offset p lies in the range l.Spans[i]. It returns false if i is negative.
 func (l *Log) spanHoldsP(i int, p int64) bool {
 	if i < 0 || p < l.Spans[i].PStart {
 		return false
@@ -210,7 +213,8 @@ func (l *Log) spanHoldsP(i int, p int64) bool {
 	return i+1 >= len(l.Spans) || p < l.Spans[i+1].PStart
 }
 
-// enterSpan moves the walker into span i. The span's first batch is expected at VStart, unless the reader's position lies inside the span.
+// enterSpan moves the walker into the range Spans[i] of its log. The range's first batch is expected at its start offset, unless the
+// reader's position lies inside the range.
 func (w *Walker) enterSpan(i int) {
 	w.span = i
 	w.gapFound = false

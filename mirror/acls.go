@@ -37,27 +37,29 @@ type ACLOptions struct {
 	Tool problem.Command
 }
 
-func (o *ACLOptions) rules() *acls.ACLOptions {
-	return &acls.ACLOptions{Enabled: o.Enabled, DryRun: o.DryRun, Include: o.Include, Exclude: o.Exclude, Users: o.Users, AtOnce: o.AtOnce}
+func (o *ACLOptions) rules() *acls.Options {
+	return &acls.Options{Enabled: o.Enabled, DryRun: o.DryRun, Include: o.Include, Exclude: o.Exclude, Users: o.Users, AtOnce: o.AtOnce}
 }
 
 // NewACLOptions compiles the regular expressions into the fields Include, Exclude and Users.
 func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
-	compiled, err := acls.NewACLOptions(include, exclude, users)
+	compiled, err := acls.NewOptions(include, exclude, users)
 	return ACLOptions{Include: compiled.Include, Exclude: compiled.Exclude, Users: compiled.Users}, err
 }
 
 // ACLDiff is the result of comparing a mirror's ACLs on the source and the destination. It lists the changes that a sync of the ACLs would
 // make now.
 type ACLDiff struct {
-	Mirror               string
-	Enabled, DryRun      bool
+	Mirror          string
+	Enabled, DryRun bool
+	// Create and Remove are the rules that a sync would add and delete on the destination. Held are the rules that are copied only after a
+	// failover, because they allow changes to a mirrored topic.
 	Create, Remove, Held []ledger.ACL
 	// SourceError says why the source's ACLs could not be listed. The comparison then uses the source's last known rules.
 	SourceError string
 	// InStep counts the rules that need no change. NotUnderstood counts the rules of kinds that this release doesn't know.
 	InStep, NotUnderstood int
-	// Unnamed are the source's rules whose principal has no name at the destination.
+	// Unnamed are the source's rules whose principal can't be translated, because the user has no name on the destination.
 	Unnamed []ledger.ACL
 	// Gains are the rules through which users would have more rights on the destination than on the source. Each is an ALLOW rule of the
 	// destination or a DENY rule of the source.
@@ -189,23 +191,24 @@ func (s *runningMirror) closedForWrites(e *ledger.Partition) bool {
 // to be copied. A sync would then restore the rights that the clients' administrators revoke.
 func (s *runningMirror) aclSyncPaused() bool {
 	// A cluster that has never copied a rule has no rule waiting to be copied. An example is the cluster that has always had the clients.
-	if taken, err := s.m.opts.View.ACLs(s.o.Name); !s.o.ACLs.AtOnce && (err != nil || len(taken) > 0) {
+	if copied, err := s.m.opts.View.ACLs(s.o.Name); !s.o.ACLs.AtOnce && (err != nil || len(copied) > 0) {
 		return false
 	}
 	theirs, _ := topicSyncHooks{s}.Followed()
-	// theirs is the ledger of the source's own Lockstep, or nil. leads is true while the mirror still copies a topic. The mirror's waves
-	// may have all the topics, but the waves count only in an installation with two sites (SourceLedger is set). With two sites, the sync
-	// into the cluster that has the clients always pauses.
-	leads := s.sourceOwnsConfigs() || (s.o.SourceLedger != nil && s.anySourceOwnsConfigs())
+	// theirs is the ledger of the source's own Lockstep, or nil. copiesTopics is true while this mirror still copies a topic.
+	//
+	// All of the mirror's topics may belong to its waves. Topics of waves count only in an installation with two sites (SourceLedger is
+	// set). In such an installation, the sync into the cluster that has the clients always pauses.
+	copiesTopics := s.sourceOwnsConfigs() || (s.o.SourceLedger != nil && s.anySourceOwnsConfigs())
 	if s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster {
 		return true // This cluster's ledger says that the clients use this cluster.
 	}
 	// The clients also use this cluster if this mirror copies no records, while the source's own Lockstep mirrors from this cluster.
-	return theirs != nil && !leads && s.mirrorsBack(theirs)
+	return theirs != nil && !copiesTopics && s.mirrorsBack(theirs)
 }
 
-// syncACLs stores the plan in the ledger, then adds rules, and then removes rules. This order ensures that the ledger lists every added
-// rule, even after a crash.
+// syncACLs syncs the ACLs once. It first stores in the ledger which rules it is going to copy, then adds rules, and then removes rules.
+// This order ensures that the ledger lists every added rule, even after a crash.
 func (s *runningMirror) syncACLs(ctx context.Context, history *aclHistory) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
@@ -324,7 +327,8 @@ func (s *runningMirror) planACLs(ctx context.Context) (*aclPlan, error) {
 	return &aclPlan{Plan: p, diff: d, names: names, atSource: all, atDestination: have}, nil
 }
 
-// storeCopiedACLs stores in the ledger the rules that the mirror remembers. It writes only the shards that have changed.
+// storeCopiedACLs stores in the ledger the source's rules that the mirror has copied or is going to copy. The list is split over several
+// ledger entries (shards), and only the changed entries are written.
 func (s *runningMirror) storeCopiedACLs(ctx context.Context, memory []ledger.ACL) error {
 	was, err := s.m.opts.View.ACLs(s.o.Name)
 	if err != nil {

@@ -76,8 +76,8 @@ func (o *ACLOptions) clusters(names principals.Translator, topics *TopicFilter, 
 	}
 }
 
-// addGains adds to a plan's diff the rights that users would gain on the destination. It assumes that the mirror has made all the changes
-// that it is going to make.
+// addGains adds to plan.diff the rights that users would have on the destination, but don't have on the source. It assumes that the mirror
+// has made all its planned changes to the ACLs.
 func (s *runningMirror) addGains(plan *aclPlan, brokers *authorizerConfigs) {
 	o := &s.o.ACLs
 	c := o.clusters(plan.names, s.filter, brokers)
@@ -96,8 +96,8 @@ func (s *runningMirror) addGains(plan *aclPlan, brokers *authorizerConfigs) {
 		gains = slices.DeleteFunc(gains, func(g acls.Gain) bool { return reported[g.Rule] })
 	}
 	kept, _ := acls.Rename(plan.names, plan.Kept)
-	words := acls.GainReporter{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}
-	d.Problems = slices.Concat(d.Problems, words.Problems(gains), brokers.problems())
+	reporter := acls.GainReporter{Mirror: s.o.Name, Kept: acls.Set(kept), Tool: o.Tool}
+	d.Problems = slices.Concat(d.Problems, reporter.Problems(gains), brokers.problems())
 	for _, g := range gains {
 		if g.Guess == nil && g.Rule != (ledger.ACL{}) {
 			d.Gains = append(d.Gains, g.Rule)
@@ -118,15 +118,15 @@ func (b *authorizerConfigs) problems() []problem.Problem {
 	}}
 }
 
-// Gains reports the rights that users have on the destination now, but not on the source. It is meant for a direction in which no mirror
-// copies ACLs. topics are the mirrored topics. returns is true if c's source is the mirror's destination, and c's destination is the
-// mirror's source.
+// Gains reports the rights that users have on the destination now, but not on the source. It is for use when no mirror copies ACLs from
+// c.Source to c.Destination. topics are the mirrored topics. reversed is true if the configured mirror runs the other way, from
+// c.Destination to c.Source.
 func (c Comparison) Gains(
 	ctx context.Context,
 	o ACLOptions,
 	filter *TopicFilter,
 	topics []string,
-	returns bool,
+	reversed bool,
 ) ([]problem.Problem, error) {
 	atSource, _, err := acls.List(ctx, c.Source)
 	if errors.Is(err, kerr.SecurityDisabled) {
@@ -148,6 +148,6 @@ func (c Comparison) Gains(
 	both.Source = atSource
 	both.Destination = atDestination
 	both.Topics = slices.Sorted(slices.Values(topics))
-	words := acls.GainReporter{Mirror: c.Mirror, Tool: o.Tool, NoAuthorizer: unchecked, ToSource: returns}
-	return append(words.Problems(both.Gains()), brokers.problems()...), nil
+	reporter := acls.GainReporter{Mirror: c.Mirror, Tool: o.Tool, NoAuthorizer: unchecked, ToSource: reversed}
+	return append(reporter.Problems(both.Gains()), brokers.problems()...), nil
 }

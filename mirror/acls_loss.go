@@ -16,8 +16,9 @@ import (
 // A source that has lost its metadata has no ACLs, and such a loss calls for a failover. If the mirror deleted the copied ACLs too, every
 // client would be refused after that failover. So the copies stay until an operator decides.
 
-// keptACLs returns the rules that have vanished from the source, but whose copies must stay. all is the number of rules that the source
-// had. Rules that a client has deleted through a front never count as lost, however many they are.
+// keptACLs decides which copied rules must stay on the destination, although the source has lost them. gone are the rules that have
+// vanished from the source, and all is the number of rules that the source had. Rules that a client has deleted through a front never count
+// as lost, however many they are.
 func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int) []ledger.ACL {
 	view := s.m.opts.View
 	lost := s.withoutRevokedACLs(gone)
@@ -34,8 +35,8 @@ func (s *runningMirror) keptACLs(ctx context.Context, gone []ledger.ACL, all int
 	return lost
 }
 
-// withoutRevokedACLs removes from gone the rules that a client has deleted through a front, which stores each such deletion in its ledger.
-// It checks this cluster's ledger, and also the source's ledger if this instance reads one.
+// withoutRevokedACLs removes from gone the rules that a client has deleted through a front. A front stores each such deletion in its
+// ledger. The function checks this cluster's ledger, and also the source's ledger if this instance reads it.
 func (s *runningMirror) withoutRevokedACLs(gone []ledger.ACL) []ledger.ACL {
 	theirs, _ := topicSyncHooks{s}.Followed()
 	return slices.DeleteFunc(gone, func(r ledger.ACL) bool {

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// checkpointEvery is how often the partitions' positions are stored in the ledger as checkpoints, which must stay younger than 10 s. Once
-// retention has emptied a log, only its checkpoint shows the position (M22).
+// checkpointEvery is how often each partition's mirroring position is stored in the ledger as a checkpoint. A checkpoint must never be
+// older than 10 s, because only the checkpoint shows the position once retention has emptied the log (M22).
 const checkpointEvery = 5 * time.Second
 
 // checkpointGap is the pause between writing the checkpoints of one ledger partition and of the next. Each write is a separate transaction.
@@ -65,7 +65,8 @@ func (m *Manager) checkpointsDue() (due []int32) {
 	return slices.Compact(due)
 }
 
-// saveAllCheckpoints begins to write all of a mirror's changed checkpoints to the ledger at once.
+// saveAllCheckpoints begins to write to the ledger all of a mirror's checkpoints (mirroring positions) that have changed. It doesn't pause
+// between ledger partitions.
 func (m *Manager) saveAllCheckpoints(ctx context.Context, s *runningMirror) {
 	m.saveCheckpoints(ctx, s, s.engine.Checkpoints())
 }

@@ -17,16 +17,17 @@ import (
 // SameOffsets holds the settings of the option same_offsets. With that option, a mirror fills each new partition up to the source's
 // offsets, so that the topic can later be detached with its offsets unchanged.
 type SameOffsets struct {
-	// Room is how many holes a partition may get while it is mirrored. It applies to topics that have holes already or that match RoomFor.
+	// Room is how many offsets of a partition are reserved for holes that arise while it is mirrored. It applies to topics that have holes
+	// already or that match RoomFor.
 	Room    int64
 	RoomFor *TopicFilter // may be nil
-	// Anew allows a small partition that has no room for holes to be copied again when it gets its first holes. The copy is incomplete
-	// meanwhile, so nobody may read it or rely on it as a standby.
+	// Anew allows Lockstep to copy a small partition again when its first holes arise and no Room was reserved for them. The copy is
+	// incomplete meanwhile, so nobody may read it or rely on it as a standby.
 	Anew bool
 }
 
-// fillOptions returns the options that a mirror's engine needs for its fills. s is nil for the engine of removed mirrors, which only
-// deletes the empty records of earlier fills.
+// fillOptions returns the options that a mirror's engine needs for its fills. s is nil for the engine that runs the partitions of removed
+// mirrors. That engine only deletes the empty records of earlier fills.
 func (m *Manager) fillOptions(s *runningMirror) *engine.FillOptions {
 	o := &engine.FillOptions{View: m.opts.View, Writer: m.opts.Writer, Dest: m.clients}
 	if s != nil && s.o.SameOffsets != nil {
@@ -42,7 +43,8 @@ func (m *Manager) fillOptions(s *runningMirror) *engine.FillOptions {
 // clients that use the brokers directly after a detach would see them.
 type fillerSweeper struct {
 	s *runningMirror
-	// swept holds the log starts that were found free of a fill's records, although they lie below the mirrored part of the log.
+	// swept caches the log starts that have been checked. Each lies below the mirrored part of its log, but no empty records of a fill were
+	// found there.
 	swept map[partkey.Key]int64
 }
 

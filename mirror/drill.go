@@ -55,7 +55,8 @@ func (h *drillHooks) Follow(d *ledger.Drill) {
 		// The drill is running, but the mirror has not found the stand-in topic, or has no copy of it yet.
 		return t == nil || t.Dest == nil
 	})
-	// A sync that has failed is tried again anyway, and a sync of many topics is costly.
+	// No sync is requested after a failed sync, which is retried anyway. Nor is one requested within a second of the last, because a sync
+	// of many topics is costly.
 	if differs && st.Err == nil && time.Since(st.At) > time.Second {
 		s.topics.RequestSync()
 	}

@@ -62,8 +62,8 @@ type EngineOptions struct {
 	// SourceLedger returns a partition's state in the source's own ledger. The result must reflect everything that was written to that
 	// ledger before the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// Unready returns why an idle partition ([Spec]) of a topic can't fail back. sure means that waiting won't help. Unready must not rely
-	// on responses of the source that are older than since. The field is nil if this instance's configuration lacks the mirror.
+	// Unready returns why a topic's idle partitions (see [Spec].Idle) can't fail back. sure is true if waiting won't help. Unready must not
+	// rely on responses that the source sent before the time since. The field is nil if this instance's configuration lacks the mirror.
 	Unready func(topic string, since time.Time) (why string, sure bool)
 	// EndTxns ends the open transactions in a partition of the destination. A transaction that stayed open across a truncation would block
 	// read_committed consumers (H9).
@@ -127,8 +127,8 @@ func (e *Engine) Run(ctx context.Context) error { return e.engine.Run(ctx) }
 type Spec struct {
 	Topic     string
 	Partition int32
-	// Compacted is true if the destination topic's cleanup.policy contains compact. The log cleaner could then keep a hidden record in
-	// place of a visible one (H1).
+	// Compacted is true if the destination topic's cleanup.policy contains compact. If a key has both a visible and a later hidden record,
+	// compaction could then keep only the hidden record (H1).
 	Compacted bool
 	// KeepsTombs is the source topic's delete.retention.ms, or 0 if that is not known. A mirror that lags for longer
 	// may miss tombstones (M26).
@@ -141,9 +141,9 @@ type Spec struct {
 // Add begins to run a partition from its state in the ledger. The instance must have acquired the ledger partition that holds that state.
 func (e *Engine) Add(s Spec) *Partition { return (*Partition)(e.engine.Add(engine.Spec(s))) }
 
-// Remove ends a partition. It waits for the write in flight until ctx ends. It returns the partition's last checkpoint, which the caller
-// must write to the ledger. The checkpoint is marked Released only if no write was left in flight (M20). ok is false if there is no
-// checkpoint to write.
+// Remove stops running a partition. It waits for the write in flight until ctx ends. It returns the partition's last mirroring position as
+// a checkpoint, which the caller must write to the ledger. The checkpoint is marked Released only if no write was left in flight (M20). ok
+// is false if there is no checkpoint to write.
 func (e *Engine) Remove(ctx context.Context, topic string, partition int32) (cp ledger.Checkpoint, ok bool) {
 	return e.engine.Remove(ctx, topic, partition)
 }
@@ -156,16 +156,16 @@ func (e *Engine) Partition(topic string, partition int32) *Partition {
 // Poke makes all partitions check the ledger for new commands.
 func (e *Engine) Poke() { e.engine.CheckLedger() }
 
-// Checkpoints returns the checkpoints that have changed since the last call. The caller must write them to the ledger at least every 10 s.
-// Once retention has emptied a log, only its checkpoint shows the position (M22).
+// Checkpoints returns the partitions' mirroring positions (checkpoints) that have changed since the last call. The caller must write them
+// to the ledger at least every 10 s. Once retention has emptied a log, only the checkpoint shows the position (M22).
 func (e *Engine) Checkpoints() []ledger.Checkpoint { return e.engine.Checkpoints() }
 
 // SetSource gives the engine newer metadata of the source.
 func (e *Engine) SetSource(c *Cluster) { e.engine.SetSource(c.forEngine()) }
 
-// SetDest gives the engine newer metadata of the destination. The caller should poll that metadata every few seconds. When a partition has
-// a new leader epoch, the engine reads the end of its log again, and begins a new generation, which is a new mirrored range of the log
-// (F4b).
+// SetDest gives the engine newer metadata of the destination. The caller should poll that metadata every few seconds, because a new leader
+// may have lost the end of a log (F4b). When a partition has a new leader epoch, the engine reads the end of its log again, and begins a
+// new mirrored range of the log there.
 func (e *Engine) SetDest(c *Cluster) { e.engine.SetDest(c.forEngine()) }
 
 // Cluster is a snapshot of a Kafka cluster's metadata, in which an [Engine] finds brokers and partition leaders. It must not be changed

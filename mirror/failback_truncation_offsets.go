@@ -13,19 +13,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// Shared returns, for each STOPPED partition in recs, the offset up to which the source has the same log. A failback would truncate the
+// Shared returns, for each STOPPED partition in states, the offset up to which the source has the same log. A failback would truncate the
 // partition at that offset. The offset is -1 if the source's state would make a failback fail. Shared works on any instance that runs the
 // mirror.
-func (m *Manager) Shared(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
-	out := make([]int64, len(recs))
+func (m *Manager) Shared(ctx context.Context, states []*ledger.PartitionState) ([]int64, error) {
+	out := make([]int64, len(states))
 	since := time.Now()
 	ids := map[string]*engine.Cluster{} // the sources' topics, by mirror
 	var topics []string
-	for _, r := range recs {
+	for _, r := range states {
 		topics = append(topics, r.Topic)
 	}
 
-	for i, r := range recs {
+	for i, r := range states {
 		s := m.mirrorByName(r.Mirror)
 		if s == nil {
 			return nil, fmt.Errorf("this instance does not run mirror %s", r.Mirror)

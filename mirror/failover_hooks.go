@@ -33,12 +33,12 @@ func (m *Manager) addToFailovers(s *runningMirror) {
 // [failover.Source] and [failover.Host].
 type failoverHooks struct{ s *runningMirror }
 
-func (h failoverHooks) Ends(ctx context.Context, recs []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
-	return h.s.fetchHighWatermarks(ctx, recs, wait)
+func (h failoverHooks) Ends(ctx context.Context, states []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
+	return h.s.fetchHighWatermarks(ctx, states, wait)
 }
 
-func (h failoverHooks) AllTopics(ctx context.Context, knock time.Duration) (*ask.Snapshot, error) {
-	return h.s.metadataOrFailFast(ctx, nil, knock)
+func (h failoverHooks) AllTopics(ctx context.Context, dialAfter time.Duration) (*ask.Snapshot, error) {
+	return h.s.metadataOrFailFast(ctx, nil, dialAfter)
 }
 
 func (h failoverHooks) Ledger(ctx context.Context, since time.Time) (*ledger.View, map[string]bool, error) {
@@ -63,7 +63,7 @@ func (h failoverHooks) CompareRetention(ctx context.Context) { h.s.refreshRetent
 
 func (h failoverHooks) Checkpoint(ctx context.Context) { h.s.m.saveAllCheckpoints(ctx, h.s) }
 
-func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Partition, quiet map[string]bool) (*groups.SwitchSyncResult, error) {
+func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Partition, idle map[string]bool) (*groups.SwitchSyncResult, error) {
 	if h.s.groups == nil {
 		return nil, nil
 	}
@@ -73,7 +73,7 @@ func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Part
 			bounds[p.Key()] = b
 		}
 	}
-	return h.s.groups.SyncForSwitch(ctx, bounds, quiet)
+	return h.s.groups.SyncForSwitch(ctx, bounds, idle)
 }
 
 func (h failoverHooks) ExpectFailovers(n int) {
@@ -154,7 +154,8 @@ func (s *runningMirror) awaitACLSync(ctx context.Context) error {
 		p, err := s.planACLs(ctx)
 		switch {
 		case errors.Is(err, kerr.SecurityDisabled):
-			return nil // The destination has no authorizer, so a retry would not help. Each sync logs this error.
+			// One of the clusters has no authorizer, so a retry would not help. The regular sync of the ACLs reports this error.
+			return nil
 		case err != nil:
 			return err
 		case p.diff.SourceError != "":

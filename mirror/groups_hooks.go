@@ -19,7 +19,7 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 		return
 	}
 	o := groups.Options{
-		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Common: s.groupIO,
+		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Clients: s.groupIO,
 		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
 		Logger: s.log, Metrics: m.groups, SourceID: s.sourceID, Translator: s.engine,
 		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Progress: s.copyProgress, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
@@ -30,7 +30,7 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 	o.MirroredBack = s.mirroredBack
 	o.FailedBack = s.failedBack
 	o.FencedProgress = func() map[partkey.Key]groups.CopyProgress { return s.collectProgress(true) }
-	o.MovedGroups = s.departedGroups
+	o.MovedGroups = s.movedGroups
 	o.Seats = seatnote.Reader{View: m.opts.View}
 	o.Warn = func(found []groups.Warning) {
 		list := make([]problem.Problem, len(found))
@@ -74,7 +74,7 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 // sourceNotes returns the notes in the source's ledger, or nil if the source is not reached through a Lockstep.
 func (s *runningMirror) sourceNotes(ctx context.Context) (ledger.Notes, error) {
 	since := time.Now()
-	// Any earlier probe of the source will do, because LOG_ALIGNMENT has usually just made one.
+	// A cached result of whether the source is a Lockstep will do, however old it is. LOG_ALIGNMENT has usually just checked that.
 	v, _, err := s.sourceView(ctx, time.Time{})
 	if err != nil {
 		v, _, err = s.sourceView(ctx, since)
@@ -90,15 +90,15 @@ func (s *runningMirror) mirroredBack(ctx context.Context) (func(partkey.Key) boo
 	return s.mirroredBackIf(ctx, func(ledger.ClientLocation) bool { return true })
 }
 
-// failedBack is like mirroredBack, but selects only the partitions whose clients have left the source without a switch's fence, in which
-// fronts make requests wait.
+// failedBack is like mirroredBack, but selects only the partitions whose clients have left the source without a planned switch. In such a
+// move, no front has made the clients' requests wait.
 func (s *runningMirror) failedBack(ctx context.Context) (func(partkey.Key) bool, error) {
 	return s.mirroredBackIf(ctx, func(there ledger.ClientLocation) bool { return !there.Known || there.OnThisCluster || there.Unfenced })
 }
 
-// mirroredBackIf returns a function that reports whether the source mirrors a partition from this cluster, and pick accepts the partition.
-// pick gets what the source's ledger says about the location of the partition's clients.
-func (s *runningMirror) mirroredBackIf(ctx context.Context, pick func(there ledger.ClientLocation) bool) (func(partkey.Key) bool, error) {
+// mirroredBackIf returns a function that reports whether the source mirrors a partition from this cluster, and whether pick also returns
+// true for it. The argument of pick says which cluster the partition's clients use, according to the source's ledger.
+func (s *runningMirror) mirroredBackIf(ctx context.Context, pick func(location ledger.ClientLocation) bool) (func(partkey.Key) bool, error) {
 	since := time.Now()
 	v, bare, err := s.sourceView(ctx, since)
 	if err == nil && v != nil {
@@ -106,7 +106,8 @@ func (s *runningMirror) mirroredBackIf(ctx context.Context, pick func(there ledg
 	}
 	return func(k partkey.Key) bool {
 		if v == nil {
-			// The source is reached without its Lockstep. A topic that the source's ledger lists can't have been mirrored from the source.
+			// The source is not reached through a Lockstep. If it has a ledger anyway, every topic in that ledger counts as mirrored back.
+			// This cluster can't have mirrored a topic from the source while that ledger listed the topic.
 			return bare[k.Topic]
 		}
 		p := v.Partition(k.Topic, k.Partition)
@@ -129,8 +130,8 @@ func (s *runningMirror) switchFenced() bool {
 	return st.Step == epoch.SwitchFenced && !st.Lost
 }
 
-// detached reports whether the group offsets of a STOPPED partition must be left unchanged. After a detach, the groups have committed the
-// brokers' own offsets. After a rewrite, the log no longer shows where the source's records end.
+// detached reports whether the group offsets of a STOPPED partition must be left unchanged because of a detach. After a detach, the groups
+// have committed the brokers' own offsets. After `detach --rewrite`, the log no longer shows where the source's records end.
 func (m *Manager) detached(topic string, partition int32) bool {
 	return m.opts.View.Detachment(topic).Step != "" || m.opts.View.Rewritten(topic, partition)
 }

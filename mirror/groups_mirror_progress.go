@@ -18,8 +18,8 @@ func (s *runningMirror) copyProgress() map[partkey.Key]groups.CopyProgress {
 	return s.collectProgress(false)
 }
 
-// collectProgress returns how far each partition of the mirror has been copied. With onlyBusy, it leaves out the idle topics, which a
-// switch has found to be fully copied and no longer written to.
+// collectProgress returns how far each partition of the mirror has been copied. With onlyBusy, it leaves out idle topics. A topic is idle
+// if a switch has found that it is fully copied and gets no more writes.
 func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.CopyProgress {
 	out := map[partkey.Key]groups.CopyProgress{}
 	mine := s.m.owned.Mine()
@@ -29,12 +29,14 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 	}
 	selected := map[string]bool{}
 	fenced := s.switchFenced()
-	alongside := s.alongside(fenced)
-	// Without this ledger note, the end offsets of all partitions are requested from the source.
-	drained, _ := completenote.SourceEndsNote.Shared(s.m.opts.View, s.o.Name)
-	if drained != nil && (!fenced || drained.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
-		// The ledger note is valid only during the FENCED state for which it was written, because clients may have written since.
-		drained = nil
+	otherParts := s.otherPartsOnSource(fenced)
+	// A switch publishes the source's end offsets in this ledger note. If the note is missing, the end offsets of all partitions are
+	// requested from the source.
+	sourceEnds, _ := completenote.SourceEndsNote.Shared(s.m.opts.View, s.o.Name)
+	if sourceEnds != nil && (!fenced || sourceEnds.Seq != s.m.opts.View.Switch(s.o.Name).Seq) {
+		// The published end offsets are valid only while the switch that wrote them is still FENCED. Afterwards clients may have written
+		// more records.
+		sourceEnds = nil
 	}
 
 	add := func(e *ledger.Partition) {
@@ -43,7 +45,7 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 		}
 		of := s
 		if e.Record.Mirror != s.o.Name {
-			of = alongside[e.Record.Mirror]
+			of = otherParts[e.Record.Mirror]
 			if of == nil {
 				return
 			}
@@ -57,17 +59,17 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 		}
 
 		r := storedProgress(e)
-		// InHand is the source offset up to which the destination has the records. It begins as the position that the ledger has stored.
+		// Copied is the source offset up to which the destination has the records. It begins as the position that is stored in the ledger.
 		r.Copied = r.Stored
 		r.Owned = mine[e.LedgerPartition] // Each partition is copied by the instance that owns its ledger partition.
 		r.Switched = e.Mark() > 0         // The partition's newest command comes from a switch.
 
-		// A FENCED switch lists in a ledger note (drained) the partitions whose copies have not yet reached the source's end. All other
-		// partitions are idle, so group offsets need not wait for them. The note is valid only for this mirror, and only for the failover
-		// command that the switch has prepared. That command is identified by its time.
-		noted := drained != nil && of == s
-		if noted && e.Prepared() && e.Command.At.Equal(drained.At) {
-			_, listed := drained.End(e.Topic, e.Partition)
+		// A FENCED switch lists in sourceEnds the partitions whose copies have not yet reached the source's end. All other partitions are
+		// idle, so group offsets need not wait for them. The list is valid only for this mirror, and only for the failover command that the
+		// switch has prepared. That command is identified by its time.
+		noted := sourceEnds != nil && of == s
+		if noted && e.Prepared() && e.Command.At.Equal(sourceEnds.At) {
+			_, listed := sourceEnds.End(e.Topic, e.Partition)
 			r.Idle = !listed
 		}
 		if r.State == groups.FailedOver && s.m.opts.View.Role(e).Restarts() {
@@ -91,22 +93,22 @@ func (s *runningMirror) collectProgress(onlyBusy bool) map[partkey.Key]groups.Co
 	}
 
 	for topic := range s.m.opts.View.Topics() {
-		if !onlyBusy || drained == nil || !drained.Idle(topic) {
+		if !onlyBusy || sourceEnds == nil || !sourceEnds.Idle(topic) {
 			s.m.opts.View.EachOf(topic, add)
 		}
 	}
 	if !fenced {
 		s.addFailbackProgress(out)
-		for _, other := range alongside {
+		for _, other := range otherParts {
 			other.addFailbackProgress(out)
 		}
 	}
 	return out
 }
 
-// addFailbackProgress adds to progress the partitions whose clients a planned switch has just moved to the source. After the first switch,
-// only the source's ledger lists these partitions, because this cluster's ledger gets their entries one topic at a time. Group offsets wait
-// for these partitions no longer than for any other partition that is stuck.
+// addFailbackProgress adds to progress the partitions whose clients a planned switch has just moved to the source. After a mirror's first
+// switch, only the source's ledger lists all of these partitions. This cluster's ledger gets their entries one topic at a time. Group
+// offsets wait for these partitions for at most [groups.StuckLimit], as for any partition that makes no progress.
 func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.CopyProgress) {
 	view := s.m.opts.View
 	theirs := cmp.Or(s.o.SourceLedger, s.followedLedger())
@@ -122,8 +124,8 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Copy
 
 	unread := theirs == nil || !theirs.Ready()
 	if unread && c.Attempt > 0 {
-		// The source's ledger has not been read yet, as in an instance that has just started. Without Switched, these partitions would
-		// count as being copied for the first time, and group offsets would never wait for them.
+		// The source's ledger has not been read yet, as in an instance that has just started. So partitions without a stored position are
+		// marked as Switched. Otherwise they would count as being copied for the first time, and group offsets would never wait for them.
 		for k, r := range progress {
 			if r.Stored < 0 && r.FailoverID == 0 {
 				r.Switched = true
@@ -152,8 +154,8 @@ func (s *runningMirror) addFailbackProgress(progress map[partkey.Key]groups.Copy
 		aligning := ours != nil && ours.Record != nil && ours.Record.State == epoch.StateLogAlignment
 		switch {
 		case ours == nil || (aligning && !listed):
-			// This cluster has not begun to mirror the partition back. The partition is added as stalled, because otherwise group offsets
-			// would run ahead of the output on the source.
+			// This cluster has not begun to mirror the partition back, so the partition is added as stalled. Otherwise a group's copied
+			// offsets could run ahead of the records that its application has written on the source.
 			r = groups.CopyProgress{Stored: -1, State: groups.Stalled}
 		case !listed || r.FailoverID != 0:
 			return // This mirror doesn't copy the partition, or the partition has a command to fail over.

@@ -18,7 +18,7 @@ type partitionLister struct {
 
 func (x *partitionLister) all() map[partkey.Key]groups.PartitionView {
 	x.mine = x.s.m.owned.Mine()
-	return x.scopes(x.s.engine.All())
+	return x.views(x.s.engine.All())
 }
 
 func (x *partitionLister) changed() map[partkey.Key]groups.PartitionView {
@@ -26,10 +26,10 @@ func (x *partitionLister) changed() map[partkey.Key]groups.PartitionView {
 	if lost || x.s.m.owned.Mine() != x.mine {
 		return nil
 	}
-	return x.scopes(parts)
+	return x.views(parts)
 }
 
-func (x *partitionLister) scopes(parts []*engine.Partition) map[partkey.Key]groups.PartitionView {
+func (x *partitionLister) views(parts []*engine.Partition) map[partkey.Key]groups.PartitionView {
 	out := make(map[partkey.Key]groups.PartitionView, len(parts))
 	for _, p := range parts {
 		if k := p.Key(); x.mine[ledger.PartitionOf(k.Topic, k.Partition)] {

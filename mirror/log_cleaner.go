@@ -62,8 +62,8 @@ func (t topicCleaner) Hold(ctx context.Context, topic string) error {
 	return t.suspend(ctx, topic, topics.PropagationTime)
 }
 
-// suspend tries each set of configs that can switch the log cleaner off. If no broker reports a set as applied within timeout, the
-// destination is assumed to ignore that set.
+// suspend switches the log cleaner off for a topic. Several sets of topic configs can do that, and suspend tries them in turn. If no broker
+// reports a set as applied within timeout, the destination is assumed to ignore that set.
 func (t topicCleaner) suspend(ctx context.Context, topic string, timeout time.Duration) error {
 	brokers, err := t.replicaBrokers(ctx, topic)
 	if err != nil {

@@ -70,8 +70,9 @@ func (c Comparison) UnnamedACLs(ctx context.Context, o ACLOptions, topics *Topic
 	return acls.UnmappedProblems(names, unnamed), nil
 }
 
-// oppositeLedger returns the ledger of the mirror in the opposite direction, if that mirror copies and renames rules at the same time as
-// this mirror. Otherwise it returns nil. With AtOnce, only one of the two mirrors syncs ACLs (see aclSyncPaused).
+// oppositeLedger returns the ledger of the mirror in the opposite direction, if both mirrors copy ACLs at the same time and translate
+// users' names. Otherwise it returns nil. With AtOnce the result is always nil, because only one of the two mirrors then syncs ACLs (see
+// aclSyncPaused).
 func (s *runningMirror) oppositeLedger() *ledger.View {
 	if s.o.ACLs.Renaming.Users == nil || s.o.ACLs.AtOnce {
 		return nil
@@ -79,12 +80,14 @@ func (s *runningMirror) oppositeLedger() *ledger.View {
 	return s.o.SourceLedger
 }
 
-// oppositeACLs returns the rules that the mirror in the opposite direction has stored in its ledger. A rule of the source counts as an
-// original if that list lacks it. Only now, which is that ledger read up to its end, can show this reliably. If now is nil, the result is
-// what has been read of that ledger so far.
-func (s *runningMirror) oppositeACLs(now *ledger.SyncedView) ([]ledger.ACL, error) {
-	if now != nil {
-		return now.ACLs(s.o.Name)
+// oppositeACLs returns the rules that the mirror in the opposite direction has stored in its ledger as copied. A rule of the source that is
+// missing from this list counts as an original.
+//
+// That conclusion is reliable only with synced, which is the same ledger after it has been read up to its end. If synced is nil, the result
+// may be outdated.
+func (s *runningMirror) oppositeACLs(synced *ledger.SyncedView) ([]ledger.ACL, error) {
+	if synced != nil {
+		return synced.ACLs(s.o.Name)
 	}
 	if theirs := s.oppositeLedger(); theirs != nil {
 		return theirs.ACLs(s.o.Name)
@@ -93,7 +96,8 @@ func (s *runningMirror) oppositeACLs(now *ledger.SyncedView) ([]ledger.ACL, erro
 }
 
 // sourceACLs lists the source's rules. theirs is the ledger of the mirror in the opposite direction, read after the rules were listed. So
-// theirs contains every listed rule that is a copy and still exists. theirs is nil if there is no such ledger, or after an error.
+// if a listed rule is that mirror's copy and still exists, theirs contains the rule. theirs is nil if there is no such ledger, or after an
+// error.
 func (s *runningMirror) sourceACLs(ctx context.Context) (all []ledger.ACL, notUnderstood int, theirs *ledger.SyncedView, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sourceACLWait)
 	defer cancel()
@@ -115,7 +119,8 @@ func listFailed(err error) error {
 	return fmt.Errorf("list the source's ACLs (needs Describe on the cluster there): %w", err)
 }
 
-// blockingError returns an error if a difference that no sync can remove forbids moving the clients. Otherwise it returns nil.
+// blockingError returns an error if the clusters' ACLs differ in a way that forbids moving the clients, and that no sync can correct.
+// Otherwise it returns nil.
 func (d *ACLDiff) blockingError() error {
 	for _, p := range d.Problems {
 		if p.Blocks {

@@ -44,8 +44,8 @@ type MirrorOptions struct {
 	// ReplicationFactor is the replication factor of the copies. 0 means the source's, or the destination's default if that is higher.
 	ReplicationFactor int
 	Configs           ConfigFilter // which topic configs are copied from the source
-	// MinCompactionLag delays compaction on the destination. It gives the mirror time to write visible records again, before the log
-	// cleaner can keep a hidden record in their place (H1).
+	// MinCompactionLag delays compaction on the destination. If a hidden record follows a visible record with the same key, compaction
+	// would keep only the hidden record (H1). The delay gives the mirror time to write the visible record again.
 	MinCompactionLag time.Duration
 	Refresh          time.Duration // the time between two syncs of the topics and their configs
 	ACLs             ACLOptions
@@ -73,7 +73,7 @@ type MirrorOptions struct {
 // Tuning holds a mirror's settings for performance, retries and leader epochs. Each zero value is replaced by the default that the field's
 // comment gives.
 type Tuning struct {
-	Acks                   int16         // -1 (all, also for 0) or 1 (leader)
+	Acks                   int16         // the acks of Produce requests: -1 (all; the default) or 1 (leader)
 	FetchMaxBytes          int32         // default 16 MiB
 	FetchPartitionMaxBytes int32         // default 1 MiB
 	FetchWaitMax           time.Duration // default 500 ms
@@ -88,14 +88,14 @@ type Tuning struct {
 	// FencingStep is how far EPOCH_FENCING raises the leader epoch that clients see above the source's. The default is 10.
 	FencingStep int32
 	// BumpStep is how far a failover raises the leader epoch that clients see. The default is 1000. The value 1 is for tests that expect
-	// exact numbers, and also removes the margin above the source's epoch during mirroring.
+	// exact numbers. With 1, the leader epoch gets no margin above the source's during mirroring either.
 	BumpStep int32
 	// KeepBatches turns off the merging of small adjacent batches.
 	KeepBatches bool
 	// SpoolMaxBytes is how many bytes of one partition may wait in the spool. The default is 64 GiB.
 	SpoolMaxBytes int64
-	// Fronted is true if a switch may move clients to the destination. During mirroring, the leader epoch that clients see then stays
-	// BumpStep above the source's. So consumers that arrive before the failover don't notice the failover.
+	// Fronted is true if a switch may move clients to the destination. During mirroring, the leader epoch that clients see is then kept
+	// BumpStep above the source's. So consumers that reach the destination before the failover don't notice the failover.
 	Fronted bool
 }
 
@@ -106,7 +106,7 @@ type Options struct {
 	View        *ledger.View   // must be running
 	Writer      *ledger.Writer // Run doesn't close it
 	MemoryLimit int64          // bytes fetched and not yet written
-	InstanceID  string         // static group membership when set
+	InstanceID  string         // if set, the instance is a static member of the instances' consumer group
 	// Guest makes the instance own no partition. The instance then only reports on the partitions that other instances mirror.
 	Guest bool
 	// Urgent is true if clients wait until their records are copied. When an instance dies, the other instances then take its partitions
@@ -125,8 +125,8 @@ type Options struct {
 	Unsaved *Unsaved
 }
 
-// Unsaved holds the state of the source's producers that a [Manager] could not store in the ledger. It passes that state on to the next
-// Manager of the process, which can then still recognise the producers' retries. The zero value is ready for use.
+// Unsaved holds the state of the source's producers that a [Manager] could not store in the ledger. The process passes an Unsaved on to its
+// next Manager, which can then still recognise the producers' retries. The zero value is ready for use.
 type Unsaved failover.UnsavedProducers
 
 // Manager runs the mirrors of one instance. It divides the work with the other instances by ledger partition, keeps track of the sources'
@@ -136,7 +136,7 @@ type Manager struct {
 	log              *slog.Logger
 	owned            *ownership.Store
 	owner            *Owner
-	takes            *ownership.Acquirer
+	acquirer         *ownership.Acquirer
 	checkpointWrites checkpointWrites
 	metrics          *managerMetrics
 	groups           *groups.Metrics
@@ -195,7 +195,7 @@ func New(o Options) (*Manager, error) {
 	})
 	m.destPoller = newMetadataPoller(m.client, func(err error) { m.log.Warn("destination metadata not refreshed", "err", err) },
 		&metadataSubscriber{topics: m.destTopics, urgent: m.urgentTopics, update: m.setDest})
-	m.destPoller.hurried = m.awaitsLeader
+	m.destPoller.shouldPollFast = m.awaitsLeader
 	m.owner, err = newOwner(OwnerOptions{
 		Client: o.Destination.Client, Logger: o.Logger, SessionTimeout: o.SessionTimeout, InstanceID: o.InstanceID, Guest: o.Guest,
 		Release: m.release,
@@ -205,7 +205,7 @@ func New(o Options) (*Manager, error) {
 		return nil, err
 	}
 	m.owned.Healthy = m.owner.Healthy
-	m.takes = ownership.NewAcquirer(m.owned, func(n int32) bool { return !m.owner.HandsOver(n) }, m.log)
+	m.acquirer = ownership.NewAcquirer(m.owned, func(n int32) bool { return !m.owner.HandsOver(n) }, m.log)
 	m.owned.Fenced = func(n int32) {
 		m.log.Warn("fenced: another instance writes the ledger partition", "ledger_partition", n)
 		m.owner.Fenced(n)
@@ -297,7 +297,8 @@ func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Me
 	}
 	if s != nil {
 		if o.Groups != nil {
-			// s.groups is still nil at this point. It is created after the engine, because it reads the engine's logs.
+			// The closure reads s.groups only when it is called. s.groups is still nil at this point, because the sync of group offsets
+			// needs the engine and is created after it.
 			eo.FinalGroupSync = func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error) {
 				notes, err := s.groups.LastSync(ctx, k, b)
 				// A ledger entry that can't be read is never overwritten, and must not delay the failover.
@@ -309,7 +310,7 @@ func (m *Manager) newEngine(s *runningMirror, o MirrorOptions, memory *engine.Me
 		eo.Clusters = s.clusterIDs
 		eo.SourceLedger = s.sourceState
 		eo.FollowsUnclean = s.followsUnclean
-		eo.WhyNotReady = s.whyUnready
+		eo.WhyNotReady = s.whyNotReady
 		eo.Configs = topicSyncHooks{s}
 		eo.MassDeleted = newEmptiedDetector(s).wasEmptied
 		if len(s.parts) > 0 {

@@ -26,10 +26,10 @@ import (
 const (
 	// metadataEvery is the regular interval between polls. A new leader must be noticed soon, because it may have lost the end of an idle
 	// log (F4b).
-	metadataEvery        = 3 * time.Second
-	metadataTimeout      = 15 * time.Second       // how long to wait for a response
-	metadataHurriedEvery = 150 * time.Millisecond // the interval while clients wait for a leader
-	metadataPause        = 100 * time.Millisecond // the shortest time between two requests
+	metadataEvery     = 3 * time.Second
+	metadataTimeout   = 15 * time.Second       // how long to wait for a response
+	metadataFastEvery = 150 * time.Millisecond // the interval while clients wait for a leader
+	metadataPause     = 100 * time.Millisecond // the shortest time between two requests
 )
 
 // metadataPoller sends Metadata requests to one cluster regularly, and passes the brokers and the partition leaders on to its subscribers.
@@ -39,25 +39,26 @@ const (
 // the list of brokers. After either event the poller requests all topics. Otherwise it requests all topics at the interval of
 // [active.ScanInterval], which for up to 250 partitions means at every poll.
 type metadataPoller struct {
-	cl          *kgo.Client
-	subscribers []*metadataSubscriber // They share each request. None may be added once the poller runs.
-	wake        jobs.WakeChan
-	log         func(error)
-	hurried     func() bool // reports whether to poll at metadataHurriedEvery; may be nil
+	cl             *kgo.Client
+	subscribers    []*metadataSubscriber // They share each request. None may be added once the poller runs.
+	wake           jobs.WakeChan
+	log            func(error)
+	shouldPollFast func() bool // shouldPollFast reports whether to poll at the interval metadataFastEvery. It may be nil.
 
 	// Only run uses the following fields.
 	brokers     map[int32]string // from the last response about all topics
 	fullPollDue time.Time
 }
 
-// metadataSubscriber is a set of callbacks through which one user of a [metadataPoller] says which topics it needs, and receives the Kafka
-// metadata of only these topics.
+// metadataSubscriber is a set of callbacks for one user of a [metadataPoller]. Through them, that user lists the topics that it needs, and
+// receives the Kafka metadata of only these topics.
 type metadataSubscriber struct {
 	topics func() []string
 	urgent func() []string // the topics that every poll must request
 	update func(*engine.Cluster)
 	failed func(error) // may be nil
-	// updateBrokers is called instead of update while only other subscribers have topics, and receives just the brokers. It may be nil.
+	// updateBrokers is called instead of update when this subscriber has no topics, but another subscriber has some. It receives only the
+	// brokers. It may be nil.
 	updateBrokers func(*engine.Cluster)
 
 	// Only the poller's method run uses the following fields.
@@ -85,8 +86,8 @@ func (p *metadataPoller) run(ctx context.Context) {
 		}
 		backoff.Sleep(ctx, metadataPause)
 		every := metadataEvery
-		if p.hurried != nil && p.hurried() {
-			every = metadataHurriedEvery
+		if p.shouldPollFast != nil && p.shouldPollFast() {
+			every = metadataFastEvery
 		}
 		select {
 		case <-p.wake:
@@ -154,13 +155,13 @@ func (p *metadataPoller) poll(ctx context.Context) error {
 	return nil
 }
 
-// request fetches, in one request, the metadata of the topics that the function of returns for each subscriber. each[i] holds the topics of
-// subscriber i.
-func (p *metadataPoller) request(ctx context.Context, of func(*metadataSubscriber) []string) (_ *engine.Cluster, each []map[string]bool, _ error) {
+// request fetches the metadata for all subscribers in one request. topicsOf returns the topics to request for a subscriber. each[i] holds
+// the topics of subscriber i.
+func (p *metadataPoller) request(ctx context.Context, topicsOf func(*metadataSubscriber) []string) (_ *engine.Cluster, each []map[string]bool, _ error) {
 	all := map[string]bool{}
 	for _, r := range p.subscribers {
 		own := map[string]bool{}
-		for _, topic := range of(r) {
+		for _, topic := range topicsOf(r) {
 			own[topic] = true
 			all[topic] = true
 		}
@@ -216,7 +217,7 @@ func firstTopicError(c *engine.Cluster) error {
 }
 
 // fetchCluster requests the metadata of topics. A topic that doesn't exist is missing from the result. A topic with any other error is
-// listed in Unsure, so that it isn't mistaken for a deleted topic.
+// listed in TopicErrors, so that it isn't mistaken for a deleted topic.
 func fetchCluster(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Cluster, error) {
 	ctx, cancel := transit.WithTimeout(ctx, metadataTimeout, cl)
 	defer cancel()

@@ -38,8 +38,9 @@ type OwnerOptions struct {
 	Release func(ctx context.Context, partitions []int32)
 }
 
-// Owner is an instance's member of the consumer group [Group], which divides the ledger's partitions among the instances, and with them the
-// work of mirroring. The result of the method Owned is valid until Changes fires, and is empty whenever ownership is uncertain.
+// Owner is an instance's member of the consumer group [Group]. That group divides the ledger's partitions among the instances, and so
+// divides the work of mirroring. The method Owned returns this instance's share, which is valid until the channel from Changes is closed.
+// The share is empty whenever ownership is uncertain.
 type Owner struct{ member *ownership.GroupMember }
 
 // NewOwner returns an Owner. It opens no connection before Run is called.
@@ -72,8 +73,8 @@ func (w *Owner) Healthy() bool { return w.member.Healthy() }
 func (w *Owner) Deadline() time.Time { return w.member.Deadline() }
 
 // Fenced tells the Owner that Kafka has fenced a write to ledger partition n. The partition counts as owned again only when a later
-// heartbeat confirms the assignment. If a heartbeat does so, the fencing was caused by a former owner's last attempt, or by a transaction
-// that had timed out.
+// heartbeat confirms the assignment. That can happen if the fencing was caused by a former owner's last attempt to write, or by a
+// transaction that had timed out.
 func (w *Owner) Fenced(n int32) { w.member.Fenced(n) }
 
 // Stay makes Run end without leaving the group, if membership is static. The next Owner with the same InstanceID then
@@ -93,7 +94,7 @@ const acquireBatchWait = time.Second
 
 // followAssignment acquires the ledger partitions that the consumer group assigns to this instance, and drops the lost ones.
 func (m *Manager) followAssignment(ctx context.Context) error {
-	defer m.takes.Close()
+	defer m.acquirer.Close()
 	ownedChanged, due := true, false
 	var soon <-chan time.Time
 	for {
@@ -101,17 +102,17 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 		// Lost ledger partitions are dropped together, before any new one is acquired. A fenced ledger partition can be acquired again only
 		// after its mirrored partitions have ended.
 		owns := m.owner.Owned()
-		m.takes.Cancel(func(n int32) bool { return !slices.Contains(owns, n) })
+		m.acquirer.Cancel(func(n int32) bool { return !slices.Contains(owns, n) })
 		if lost := m.owned.Lost(owns); len(lost) > 0 {
 			m.dropLost(ctx, lost)
 			ownedChanged = true
 			continue // the assignment may have changed meanwhile
 		}
 		empty := m.acquireNonEmpty(ctx, owns)
-		ready := due || m.takes.Running() == 0
+		ready := due || m.acquirer.Running() == 0
 		if ready {
 			for _, n := range empty {
-				m.takes.Begin(ctx, n)
+				m.acquirer.Begin(ctx, n)
 			}
 		}
 		switch {
@@ -129,7 +130,7 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 		select {
 		case <-changed:
 			ownedChanged = true
-		case <-m.takes.Acquired:
+		case <-m.acquirer.Acquired:
 			ownedChanged = true
 		case <-soon:
 			soon, due = nil, true
@@ -139,7 +140,7 @@ func (m *Manager) followAssignment(ctx context.Context) error {
 	}
 }
 
-// acquireNonEmpty begins to acquire the ledger partitions in owns that hold the state of a mirrored partition, or are about to. It returns
+// acquireNonEmpty begins to acquire those ledger partitions in owns that store the state of a mirrored partition, or soon will. It returns
 // the empty ledger partitions, which can be acquired later.
 func (m *Manager) acquireNonEmpty(ctx context.Context, owns []int32) (empty []int32) {
 	var used [ledger.Partitions]bool
@@ -156,7 +157,7 @@ func (m *Manager) acquireNonEmpty(ctx context.Context, owns []int32) (empty []in
 	}
 	for _, n := range missing {
 		if used[n] {
-			m.takes.Begin(ctx, n)
+			m.acquirer.Begin(ctx, n)
 		} else {
 			empty = append(empty, n)
 		}
@@ -182,7 +183,7 @@ func (m *Manager) release(ctx context.Context, lps []int32) {
 	for _, n := range lps {
 		set[n] = true
 	}
-	m.takes.Cancel(func(n int32) bool { return set[n] })
+	m.acquirer.Cancel(func(n int32) bool { return set[n] })
 	var wg sync.WaitGroup
 	for _, e := range m.engines() {
 		wg.Go(func() { m.endPartitions(ctx, e, set) })

@@ -40,7 +40,7 @@ type Gap struct {
 	Cause, Remedy string
 	// Denied is "source" or "destination" if Lockstep's user lacks a right on that cluster. Remedy is empty in that case.
 	Denied string
-	// Fault is true if the configuration says that the missing value is to be copied.
+	// Fault is true if Lockstep is configured to copy the missing config or quota.
 	Fault bool
 }
 
@@ -76,7 +76,7 @@ func (c Comparison) compare(ctx context.Context, k *entities.Kind) (Compared, er
 		Source:      c.Source,
 		Destination: c.Destination,
 		Notes:       c.Notes,
-		Most:        c.MostGroups,
+		MaxEntities: c.MostGroups,
 	})
 	if err != nil {
 		return Compared{}, err
@@ -101,16 +101,16 @@ type clientConfigSync struct {
 	name lossnote.Kind
 	kind func() *entities.Kind // called once for each sync
 	s    *runningMirror
-	turn *ctxsync.Lock // a lock that the mirror shares with its waves
+	lock *ctxsync.Lock // a lock that the mirror shares with its waves
 }
 
 func (s *runningMirror) newClientConfigSyncs() (all []failover.EntitySyncer) {
 	if s.o.Groups != nil {
 		kind := groupConfigs(s.o.Groups.Filter.Match, s.o.Configs)
-		all = append(all, &clientConfigSync{name: kind.Name, s: s, turn: &s.groupConfigsTurn, kind: func() *entities.Kind { return kind }})
+		all = append(all, &clientConfigSync{name: kind.Name, s: s, lock: &s.groupConfigsLock, kind: func() *entities.Kind { return kind }})
 	}
 	if s.o.ACLs.Quotas.Copy {
-		all = append(all, &clientConfigSync{name: lossnote.Quotas, s: s, turn: &s.quotasTurn, kind: func() *entities.Kind {
+		all = append(all, &clientConfigSync{name: lossnote.Quotas, s: s, lock: &s.quotasLock, kind: func() *entities.Kind {
 			return entities.Quotas(entities.QuotaOptions(s.o.ACLs.Quotas), s.o.ACLs.Renaming.names())
 		}})
 	}
@@ -169,9 +169,11 @@ const configSyncTimeout = time.Minute
 
 func (e *clientConfigSync) Kind() string { return string(e.name) }
 
-// Follow syncs after the topics have been synced. It also syncs when a switch becomes ARMED, so that nothing is left to do while the fronts
-// make requests wait. Only the instance that syncs the whole mirror's ACLs does this work. For a wave, Follow only clears the ledger note
-// about lost configs that an earlier release may have stored for the wave.
+// Follow syncs the group configs or quotas after each sync of the topics. It also syncs when a switch becomes ARMED, so that nothing is
+// left to do while the fronts make requests wait. Only the instance that syncs the whole mirror's ACLs does this work.
+//
+// For a wave, Follow syncs nothing. An earlier release may have stored in the ledger that the wave's source has lost configs, and Follow
+// only deletes that entry.
 func (e *clientConfigSync) Follow(ctx context.Context) {
 	s, view := e.s, e.s.m.opts.View
 	tick := time.NewTicker(time.Second)
@@ -220,16 +222,18 @@ func (e *clientConfigSync) warningKind() string {
 	return "group_configs"
 }
 
-// syncAndWarn syncs once, publishes the warnings, and returns their text. It also logs the text, unless the text equals logged.
-func (e *clientConfigSync) syncAndWarn(ctx context.Context, leads bool, logged string) (text string) {
+// syncAndWarn syncs once if shouldSync is true. Then it publishes the warnings, and returns their text. It also logs the text, unless the
+// text equals logged.
+func (e *clientConfigSync) syncAndWarn(ctx context.Context, shouldSync bool, logged string) (text string) {
 	ctx, cancel := context.WithTimeout(ctx, configSyncTimeout)
 	defer cancel()
 	var gaps []entities.Gap
 	var err error
-	if leads {
+	if shouldSync {
 		gaps, err = e.sync(ctx, true)
 	} else {
-		// The clients now use the copies that were kept after a loss on the source, so the ledger's note about that loss is cleared.
+		// Either this is a wave, whose configs the whole mirror syncs, or the clients already use the copies. So the ledger no longer needs
+		// to say that copies are kept after a loss on the source.
 		err = e.s.storeKept(ctx, e.name, 0, "")
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
@@ -264,10 +268,10 @@ func (e *clientConfigSync) syncAndWarn(ctx context.Context, leads bool, logged s
 // sync makes the destination's values match the source's. regular is true for the regular sync, which only one instance runs. Any other
 // call writes only if a value has to change.
 func (e *clientConfigSync) sync(ctx context.Context, regular bool) ([]entities.Gap, error) {
-	if err := e.turn.Acquire(ctx); err != nil {
+	if err := e.lock.Acquire(ctx); err != nil {
 		return nil, err
 	}
-	defer e.turn.Release()
+	defer e.lock.Release()
 	s := e.s.wholeMirror()
 	kind := e.kind()
 	m := entities.Mirror{Name: s.o.Name, Waves: s.o.Waves.Waves(), Source: s.client, Destination: s.m.client, Notes: s.m.opts.View}
@@ -318,7 +322,7 @@ func (s *runningMirror) mirrorsBack(theirs *ledger.View) bool {
 	})
 }
 
-func (e *clientConfigSync) Carry(ctx context.Context) error {
+func (e *clientConfigSync) FinalSync(ctx context.Context) error {
 	if !e.s.anySourceOwnsConfigs() {
 		return nil
 	}

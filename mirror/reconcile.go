@@ -19,15 +19,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// partitionPlan says how this instance should run a partition that it owns: either copying it from a topic of the source, or idle.
-// Partitions that run differently from their plans are restarted.
+// partitionPlan says how this instance should run one of its partitions. The partition either copies records from a topic of the source, or
+// is idle and only obeys commands. A partition that runs differently from its plan is restarted.
 type partitionPlan struct {
 	topic *topics.Topic // nil if the partition is known only from the ledger
 	idle  bool          // the partition obeys commands but copies nothing
 }
 
-// matches reports whether p runs as planned. A partition is restarted when its cleanup policy changes, because it must then examine its log
-// (rebuildIfNewlyCompacted).
+// matches reports whether p runs as planned. A changed cleanup policy counts as a mismatch, so that the partition is restarted. The
+// partition must then check whether compaction endangers its visible records (rebuildIfNewlyCompacted).
 func (w partitionPlan) matches(p *engine.Partition) bool {
 	return w.idle == p.Idle() && (w.topic == nil || w.topic.Dest.Compacted == p.Compacted())
 }
@@ -175,14 +175,16 @@ func (s *runningMirror) reconcile(ctx context.Context) error {
 }
 
 // A starting partition needs a goroutine and some requests, which is several times what it needs later. So only startAtOnce partitions
-// start at a time. Stuck partitions must not block the others, so that limit doubles whenever no partition has been admitted for
-// startPatience. A partition that is copied for the first time waits for firstCopyPatience instead. Nobody depends on such a copy yet, and
-// a destination needs seconds to create thousands of logs.
+// start at a time.
+//
+// Stuck partitions must not block the others, so that limit doubles whenever no partition has been admitted for startStallTimeout. For a
+// partition that is copied for the first time, the longer firstCopyStallTimeout applies. Nobody depends on such a copy yet, and a
+// destination needs seconds to create thousands of logs.
 const (
-	startAtOnce       = 500
-	startPatience     = time.Second
-	firstCopyPatience = 5 * time.Second
-	startPause        = 10 * time.Millisecond
+	startAtOnce           = 500
+	startStallTimeout     = time.Second
+	firstCopyStallTimeout = 5 * time.Second
+	startPause            = 10 * time.Millisecond
 )
 
 // startLimiter limits how many partitions start mirroring at the same time, because a starting partition needs far more resources than a
@@ -196,8 +198,8 @@ type startLimiter struct {
 }
 
 // await waits until a partition may start. It returns false if ctx ends first.
-func (r *startLimiter) await(ctx context.Context, patience time.Duration) bool {
-	for !r.tryAdmit(time.Now(), patience) {
+func (r *startLimiter) await(ctx context.Context, stallTimeout time.Duration) bool {
+	for !r.tryAdmit(time.Now(), stallTimeout) {
 		if !backoff.Sleep(ctx, startPause) {
 			return false
 		}
@@ -205,7 +207,7 @@ func (r *startLimiter) await(ctx context.Context, patience time.Duration) bool {
 	return true
 }
 
-func (r *startLimiter) tryAdmit(now time.Time, patience time.Duration) bool {
+func (r *startLimiter) tryAdmit(now time.Time, stallTimeout time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -214,7 +216,7 @@ func (r *startLimiter) tryAdmit(now time.Time, patience time.Duration) bool {
 		return true
 	case r.last.IsZero():
 		r.last = now
-	case now.Sub(r.last) >= patience:
+	case now.Sub(r.last) >= stallTimeout:
 		r.limit = 2 * r.limit
 		r.last = now
 	}
@@ -224,11 +226,11 @@ func (r *startLimiter) tryAdmit(now time.Time, patience time.Duration) bool {
 // startPartitions starts a group of partitions whose states are stored in the same ledger partition.
 func (s *runningMirror) startPartitions(ctx context.Context, group map[partkey.Key]*topics.Topic, limiter *startLimiter, failed func(partkey.Key, error)) {
 	start := func(k partkey.Key) {
-		patience := startPatience
+		stallTimeout := startStallTimeout
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {
-			patience = firstCopyPatience
+			stallTimeout = firstCopyStallTimeout
 		}
-		if !limiter.await(ctx, patience) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
+		if !limiter.await(ctx, stallTimeout) || !s.m.owned.Has(ledger.PartitionOf(k.Topic, k.Partition)) {
 			return
 		}
 		d := group[k].Dest

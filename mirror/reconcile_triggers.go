@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// auditMinPause is the shortest pause between two audits.
+// auditMinPause is the shortest pause between two audits. An audit searches all partitions for pending work whose wake-up was missed.
 const auditMinPause = time.Second
 
 // watchLedger reacts to changes in the ledger, such as new commands, and partitions that move between mirrors.
@@ -50,8 +50,8 @@ func (m *Manager) watchLedger(ctx context.Context) error {
 	return nil
 }
 
-// planInputs is a snapshot of everything, apart from the partitions' ledger entries, that determines whether this instance runs the right
-// partitions. While the snapshot stays the same, the partitions need not be checked again.
+// planInputs is a snapshot of the facts that decide which partitions this instance should run, and of which partitions it does run. It
+// leaves out the partitions' ledger entries. While the snapshot stays the same, the running partitions need not be checked again.
 type planInputs struct {
 	mine            [ledger.Partitions]bool
 	runningVersions []active.Cursor
@@ -101,8 +101,8 @@ func (m *Manager) checkPlans(ctx context.Context, checked *planInputs) *planInpu
 	return now
 }
 
-// audit looks for pending work for which a wake-up was missed. It returns checked if those inputs are still valid, and otherwise nil. It
-// also returns the number of partitions in the ledger.
+// audit searches for pending work whose wake-up was missed. checked holds the inputs of the last successful [Manager.checkPlans]. audit
+// returns checked unchanged, or nil if the partitions must be checked again. It also returns the number of partitions in the ledger.
 func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *planInputs) (_ *planInputs, partitions int) {
 	var missed []engine.MissedWakeUp
 	for _, e := range m.engines() {
@@ -110,7 +110,9 @@ func (m *Manager) audit(ctx context.Context, feed *ledger.ChangeFeed, checked *p
 	}
 	m.opts.View.Each(func(*ledger.Partition) { partitions++ })
 	stale := checked != nil && slices.ContainsFunc(m.mirrors, (*runningMirror).needsReconcile)
-	if !m.handleLedgerChanges(ctx, feed) { // By now, the feed contains every change of the ledger that the audit has seen.
+	if !m.handleLedgerChanges(ctx, feed) {
+		// The checks above may have seen ledger changes that are not handled yet. The feed contains all such changes by now, so they are
+		// handled first.
 		checked = nil
 	}
 	if stale && checked.equal(m.planInputs()) {

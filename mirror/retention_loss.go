@@ -33,7 +33,7 @@ import (
 // retentionEvery is the longest pause between two comparisons of the log starts.
 const retentionEvery = 30 * time.Second
 
-// retentionMonitor regularly compares the log starts of a mirror's source and destination, and warns of records that the destination has
+// retentionMonitor regularly compares the log starts of a mirror's source and destination. It warns of records that the destination has
 // deleted while the source still has them. It needs only the ledger and the brokers, so every instance has the result for all partitions,
 // even after a restart.
 type retentionMonitor struct {
@@ -58,16 +58,17 @@ type copyStart struct {
 	exact   bool        // if false, a hole may begin below deleted
 }
 
-// logStartKey identifies one version of a partition's log on the destination, by its log start, the id of its history (lineage) and its
-// newest mirrored range (generation). It is a cache key: a result about the log's start stays valid while the key is unchanged.
+// logStartKey is a cache key for results about the start of a partition's log on the destination. The key changes when the log start moves,
+// when the log's history is replaced (lineage), or when a new range of the log begins (gen). A cached result stays valid while the key is
+// unchanged.
 type logStartKey struct {
 	start   int64 // as the broker counts offsets
 	lineage string
 	gen     int16
 }
 
-// sourceStart is a cached log start offset of a source partition. It is valid only while the copy has the same lineage, which is the id of
-// the log's history.
+// sourceStart is a cached log start offset of a source partition. It saves requests when the log starts of both clusters are compared. It
+// is valid only while the copy's lineage, which identifies the history of its log, stays the same.
 type sourceStart struct {
 	lineage string
 	offset  int64
@@ -266,7 +267,8 @@ func (w *retentionMonitor) readCopyStarts(
 			continue
 		case key.start == 0:
 			delete(w.copyStarts, k)
-		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil: // the source is empty too
+		case topics.MirroredEnd(e) <= e.Log.Start && e.Checkpoint != nil:
+			// Nothing has been mirrored above the log start, so the source is empty too.
 			delete(w.copyStarts, k)
 		case key.start <= e.Log.Spans[0].PStart:
 			// The deleted records lay before the mirrored part of the log, as the empty records of a fill do.
@@ -295,7 +297,8 @@ func (w *retentionMonitor) readCopyStarts(
 // deletedUpTo returns the offset below which a copy's records were deleted. first is the offset of the first remaining record. The result
 // is lower than first if the deletion ended inside a hole, because the rest of the hole was not deleted.
 func (w *retentionMonitor) deletedUpTo(e *ledger.Partition, physicalStart, first int64) int64 {
-	trim, _ := trimnote.Subject.Get(w.s.m.opts.View, e.Record.Key()) // Without this ledger note, the loss only looks larger.
+	// The ledger may store where a deletion has ended. If that entry is missing, the loss only looks larger than it is.
+	trim, _ := trimnote.Subject.Get(w.s.m.opts.View, e.Record.Key())
 	return min(first, trim.Start(e.Record, physicalStart, first))
 }
 
@@ -327,7 +330,8 @@ func (w *retentionMonitor) readCopyStart(ctx context.Context, e *ledger.Partitio
 	return f, err
 }
 
-// batchFrom returns the header of the batch that holds or follows a physical offset.
+// batchFrom returns the header of the batch that contains the offset at, or else of the next batch. at is the broker's offset, not the
+// offset that clients see.
 func batchFrom(ctx context.Context, c *kconn.Conn, l conns.Leader, e *ledger.Partition, at int64) (epoch.Batch, error) {
 	a, err := conns.FetchOnce(ctx, c, l.Target(e.Topic, e.Partition), at, 1, 0)
 	if err != nil {
@@ -384,21 +388,24 @@ func (w *retentionMonitor) publish() {
 	w.s.warn("retention", all...)
 }
 
-// pinEmptied stores in the ledger the log starts of this instance's mirrored partitions that retention has emptied. The proxy derives a
-// log's start from its first record. So without the stored start, the start would jump over a hole before the next record. Physical offsets
-// (P) are the broker's, and virtual offsets (V) are those that clients see.
+// pinEmptied stores in the ledger the log starts of this instance's mirrored partitions that retention has emptied. Normally the proxy
+// derives the log start that clients see from the log's first record. Without a stored start, the log start would therefore jump forward if
+// a hole precedes the next record.
+//
+// Physical offsets (P) are the broker's, and virtual offsets (V) are those that clients see.
 func (w *retentionMonitor) pinEmptied(ctx context.Context, parts map[partkey.Key]*ledger.Partition, starts ask.ListedOffsets) error {
 	m := w.s.m
 	var notes []*ledger.Note
 	for k, e := range parts {
-		// The checkpoint says where the log ended a few seconds ago.
+		// The partition's checkpoint in the ledger says where the log ended a few seconds ago.
 		cp := e.Checkpoint
 		physical := starts.Of(k.Topic, k.Partition).Offset
 		switch {
 		case !m.owned.Has(e.LedgerPartition):
 			continue // Another instance owns the partition.
 		case e.Log.Open().Kind != epoch.Mirrored || e.Record.Shadow != nil:
-			// The log ends in records that clients have written to the destination, or it is compacted and is being copied again.
+			// Either the log ends in records that clients have written to the destination, or the log is compacted and is being copied
+			// again.
 			continue
 		case physical <= e.Log.Spans[0].PStart:
 			continue // Retention has deleted nothing that clients could see.

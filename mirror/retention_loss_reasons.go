@@ -15,16 +15,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A copy may begin at a higher offset than its original although nothing is lost. Each harmless cause must be shown for the individual
-// partition. Equal retention settings are not enough, because the brokers may have deleted records under earlier settings, or on an
-// administrator's command.
+// A copy may begin at a higher offset than its original although nothing is lost. This file accepts a harmless cause only with evidence
+// about the individual partition. Equal retention settings on both clusters are not such evidence. The brokers may have deleted records
+// under earlier settings, or on an administrator's command.
 
 // retentionLoss is the range [from, to) of a partition's offsets that the destination has deleted, and that only the source still has. The
 // offsets below kept are past the source's own retention too. Their loss is normal, because brokers delete whole segments and the two logs
 // roll at different offsets.
 type retentionLoss struct {
 	from, kept, to int64
-	// uncertain is true if the loss of the offsets from kept on may be normal too, but the data to confirm that could not be obtained.
+	// uncertain is true if the loss of the offsets in [kept, to) may be normal too, but the data to confirm that could not be obtained.
 	uncertain bool
 }
 
@@ -65,17 +65,17 @@ func (w *retentionMonitor) classifyGaps(ctx context.Context, source *ask.Snapsho
 			}
 			continue
 		}
-		told := source.Offsets(ctx, logread.After(since), keys)
-		maps.Insert(young, told.Known())
-		failed = errors.Join(failed, told.ErrExceptRetriable())
+		listed := source.Offsets(ctx, logread.After(since), keys)
+		maps.Insert(young, listed.Known())
+		failed = errors.Join(failed, listed.ErrExceptRetriable())
 	}
 	sizes := w.copySizes(ctx, source, slices.DeleteFunc(slices.Clone(gaps), func(x startGap) bool {
 		return x.src.Bytes == topicrules.Unlimited || x.tiered || young[x.Key] >= x.start.deleted
 	}))
 	losses := map[partkey.Key]retentionLoss{}
 	for _, x := range gaps {
-		first, told := young[x.Key]
-		if !told {
+		first, listed := young[x.Key]
+		if !listed {
 			continue
 		}
 		size, sized := sizes[x.Key]
@@ -144,7 +144,8 @@ func (w *retentionMonitor) copySizes(ctx context.Context, source *ask.Snapshot, 
 const recordSizeFactor = 2
 
 // effectiveSize estimates the size of a copy's remaining records from the size of its files. After DeleteRecords, the copy's first segment
-// still contains the deleted records. So the result is capped at the share of the original's size that the copy's offsets can account for.
+// still contains the deleted records, so the files can be too large. The result is therefore capped. The cap is the original's size,
+// multiplied by the fraction of the offsets that the copy still has, and by recordSizeFactor.
 func (x startGap) effectiveSize(onDisk, original int64) int64 {
 	share := float64(x.end-x.start.deleted) / float64(x.end-x.from)
 	return min(onDisk, int64(recordSizeFactor*share*float64(original)))

@@ -19,15 +19,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// A topic without retention shrinks only by DeleteRecords, as the repartition topics of Kafka Streams do. So the instance that mirrors a
-// partition of such a topic deletes the destination's records below the log start that is stored in the ledger. No client can read these
-// records any more. The source's own log start may be higher, and is not used.
+// A topic without retention shrinks only by DeleteRecords, as the repartition topics of Kafka Streams do. So the copy of such a topic needs
+// DeleteRecords too, which the instance that mirrors the partition sends. It deletes only the records below the log start that is stored in
+// the ledger, which no client can read any more. The source's own log start may be higher, and is not used.
 
 // purger frees disk space on the destination for one mirror's topics that have no retention. It sends DeleteRecords for the records that
 // the source has deleted and that clients can no longer read.
 type purger struct {
 	s *runningMirror
-	// done holds each log's state at its last purge. The keys' field start is the log start that clients see.
+	// done holds each log's state at its last purge. In these values, the field start is the log start that clients see, not the broker's.
 	done map[partkey.Key]logStartKey
 }
 
@@ -45,7 +45,7 @@ func purgeKey(r *ledger.PartitionState) logStartKey {
 }
 
 // duePartitions returns the ledger's states of this instance's partitions whose log start has moved since their last purge.
-func (x *purger) duePartitions() (recs []*ledger.PartitionState, names map[string]bool) {
+func (x *purger) duePartitions() (states []*ledger.PartitionState, names map[string]bool) {
 	synced := x.s.topics.State().Topics
 	done := map[partkey.Key]logStartKey{}
 	mine := x.s.m.owned.Mine()
@@ -71,17 +71,17 @@ func (x *purger) duePartitions() (recs []*ledger.PartitionState, names map[strin
 			// The start has not moved since the last purge.
 			done[k] = x.done[k]
 		default:
-			recs = append(recs, r)
+			states = append(states, r)
 			names[e.Topic] = true
 		}
 	})
 	x.done = done
-	return recs, names
+	return states, names
 }
 
 func (x *purger) purge(ctx context.Context) error {
-	recs, names := x.duePartitions()
-	if len(recs) == 0 {
+	states, names := x.duePartitions()
+	if len(states) == 0 {
 		x.s.warn("disk")
 		return nil
 	}
@@ -93,7 +93,7 @@ func (x *purger) purge(ctx context.Context) error {
 	}
 	var upTo kadm.Offsets
 	var errs []error
-	for _, r := range recs {
+	for _, r := range states {
 		log := x.s.engine.Reader(r.Topic, r.Partition, false)
 		dst := meta.Leader(r.Topic, r.Partition)
 		if destlog.CheckReachable(r, dst) != nil {

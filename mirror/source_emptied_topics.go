@@ -33,8 +33,8 @@ const (
 // records from the copies too.
 type emptiedDetector struct {
 	s *runningMirror
-	// turn holds the newest result. A caller takes the result out while it runs a check, so only one check runs at a time.
-	turn chan *emptiedResult
+	// latest holds the newest result. A caller takes the result out while it runs a check, so only one check runs at a time.
+	latest chan *emptiedResult
 }
 
 // emptiedResult is the cached result of one check for source topics whose records were deleted all at once.
@@ -45,8 +45,8 @@ type emptiedResult struct {
 }
 
 func newEmptiedDetector(s *runningMirror) *emptiedDetector {
-	w := &emptiedDetector{s: s, turn: make(chan *emptiedResult, 1)}
-	w.turn <- &emptiedResult{}
+	w := &emptiedDetector{s: s, latest: make(chan *emptiedResult, 1)}
+	w.latest <- &emptiedResult{}
 	return w
 }
 
@@ -55,13 +55,13 @@ func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, e
 	called := time.Now()
 	var last *emptiedResult
 	select {
-	case last = <-w.turn:
+	case last = <-w.latest:
 	case <-ctx.Done():
 		return false, ctx.Err()
 	}
 
-	// An older "no" is never reused, because the topic may have been emptied since, and its copy would then lose its records too. An older
-	// "yes" or error deletes nothing, so it is reused for a while.
+	// A cached result that the topic was not emptied is never reused. The topic may have been emptied since, and its copy would then lose
+	// its records too. A cached error, or a cached result that the topic was emptied, causes no deletion, and so is reused for a while.
 	lasting := last.topics[topic] || last.err != nil
 	if last.checkedAt.Before(called) && (!lasting || time.Since(last.checkedAt) > emptiedTimeout+emptiedResultTTL) {
 		last = &emptiedResult{checkedAt: time.Now()}
@@ -73,10 +73,10 @@ func (w *emptiedDetector) wasEmptied(ctx context.Context, topic string) (bool, e
 		}
 	}
 	if ctx.Err() != nil {
-		w.turn <- &emptiedResult{}
+		w.latest <- &emptiedResult{}
 		return false, ctx.Err()
 	}
-	w.turn <- last
+	w.latest <- last
 	return last.topics[topic], last.err
 }
 
@@ -96,7 +96,7 @@ func (w *emptiedDetector) visibleRanges() map[string][]visibleRange {
 	view.Each(func(e *ledger.Partition) {
 		// The partitions of one failback don't begin mirroring at the same moment, and the first few must not be mistaken for all of them.
 		// So partitions that are about to be mirrored are returned too. Such a partition either has a command to mirror, or is STOPPED
-		// while a switch keeps clients from writing to it (Held). A switch does that when the clients have moved to the other cluster.
+		// while a switch keeps clients from writing to it. A switch does that when the clients have moved to the other cluster.
 		failsBack := e.Record != nil && (view.WritesBlocked(e) || hasMirrorCommand(e))
 		switch {
 		case !topics.Bound(e) && !failsBack:
@@ -138,8 +138,9 @@ func hasMirrorCommand(e *ledger.Partition) bool {
 	return e.Command != nil && e.Command.Desired == epoch.StateMirroring
 }
 
-// findEmptied returns the topics of which the source has less than half of the records that its retention would keep. It returns nil unless
-// there are many such topics. A single topic is never enough, because applications empty their own topics.
+// findEmptied returns the source's emptied topics. A topic counts as emptied if it has less than half of the records that its retention
+// would keep. The result is nil unless there are many such topics. A single topic is never enough, because applications empty their own
+// topics.
 func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, error) {
 	visible := w.visibleRanges()
 	if len(visible) < 2 {
@@ -149,7 +150,8 @@ func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, err
 	defer cancel()
 	starts, _ := ask.Offsets(ctx, w.s.client, logread.Start, sortedKeys(visible)...)
 	if err := starts.ErrExceptRetriable(); err != nil && len(starts.Topics()) == 0 {
-		// A partition for which the source doesn't respond counts as not emptied.
+		// This is an error only if the source has returned no log start at all. Otherwise a partition without a response counts as not
+		// emptied.
 		return nil, fmt.Errorf("ask the source for its log starts: %w", err)
 	}
 	remaining := map[string]int64{}
@@ -164,8 +166,8 @@ func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, err
 			remaining[topic] = onSource
 		}
 	}
-	much := func(n int) bool { return n > 1 && lossnote.IsDisaster(n, len(visible)) }
-	if !much(len(remaining)) {
+	tooMany := func(n int) bool { return n > 1 && lossnote.IsDisaster(n, len(visible)) }
+	if !tooMany(len(remaining)) {
 		return nil, nil
 	}
 	unexpired, err := w.countUnexpired(ctx, sortedKeys(remaining))
@@ -175,7 +177,7 @@ func (w *emptiedDetector) findEmptied(ctx context.Context) (map[string]bool, err
 			emptied[topic] = true
 		}
 	}
-	if err != nil || !much(len(emptied)) {
+	if err != nil || !tooMany(len(emptied)) {
 		return nil, err
 	}
 	return emptied, nil

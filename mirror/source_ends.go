@@ -24,11 +24,11 @@ import (
 )
 
 // fetchHighWatermarks requests the high watermarks of some partitions from the source.
-func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
+func (s *runningMirror) fetchHighWatermarks(ctx context.Context, states []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
 	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Total, fmt.Errorf("no answer within %v", wait.Total), s.client)
 	defer cancel()
 	topics := map[string]bool{}
-	for _, r := range recs {
+	for _, r := range states {
 		topics[r.Topic] = true
 	}
 	e := &failover.SourceEnds{
@@ -39,17 +39,17 @@ func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.
 		resp, err := s.metadataOrFailFast(ctx, sortedKeys(topics), wait.DialAfter)
 		if err != nil {
 			e.Err = err
-			for _, r := range recs {
+			for _, r := range states {
 				e.NoResponse[partkey.Of(r.Topic, r.Partition)] = err
 			}
 			return e
 		}
 		clear(e.NoResponse)
-		queryLeaders(ctx, e, s.engine.SourcePool(), groupByLeader(e, resp, recs))
+		queryLeaders(ctx, e, s.engine.SourcePool(), groupByLeader(e, resp, states))
 		if len(e.NoResponse) == 0 || time.Since(e.At) >= wait.Retry || ctx.Err() != nil {
 			return e
 		}
-		recs = slices.DeleteFunc(slices.Clone(recs), func(r *ledger.PartitionState) bool {
+		states = slices.DeleteFunc(slices.Clone(states), func(r *ledger.PartitionState) bool {
 			return e.NoResponse[partkey.Of(r.Topic, r.Partition)] == nil
 		})
 		backoff.Sleep(ctx, fault.PauseMin)
@@ -57,23 +57,23 @@ func (s *runningMirror) fetchHighWatermarks(ctx context.Context, recs []*ledger.
 }
 
 // groupByLeader groups the partitions by their leader's address. For a partition whose leader can't be queried, it stores the reason in e.
-func groupByLeader(e *failover.SourceEnds, resp *ask.Snapshot, recs []*ledger.PartitionState) map[string][]conns.Target {
+func groupByLeader(e *failover.SourceEnds, resp *ask.Snapshot, states []*ledger.PartitionState) map[string][]conns.Target {
 	meta := clusterOf(resp)
 	for name, t := range meta.Topics {
 		e.Partitions[name] = int32(len(t.Partitions))
 	}
 	by := map[string][]conns.Target{}
-	for _, r := range recs {
+	for _, r := range states {
 		k := partkey.Of(r.Topic, r.Partition)
 		l := meta.Leader(r.Topic, r.Partition)
-		unsure := meta.TopicErrors[r.Topic]
+		topicErr := meta.TopicErrors[r.Topic]
 		switch {
 		case resp.Cluster != "" && r.SourceCluster != "" && resp.Cluster != r.SourceCluster:
 			e.Absent[k] = fmt.Errorf("source.bootstrap leads to cluster %s, not to %s", resp.Cluster, r.SourceCluster)
-		case errors.Is(unsure, kerr.TopicAuthorizationFailed):
+		case errors.Is(topicErr, kerr.TopicAuthorizationFailed):
 			e.Absent[k] = errors.New("the source's user may not describe the topic")
-		case unsure != nil:
-			e.NoResponse[k] = unsure
+		case topicErr != nil:
+			e.NoResponse[k] = topicErr
 		case !l.Known:
 			e.Absent[k] = errors.New("the source no longer has the partition; its records are kept here")
 		case !l.ID.IsZero() && !r.SourceTopicID.IsZero() && l.ID != r.SourceTopicID:

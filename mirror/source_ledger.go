@@ -24,12 +24,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/epochstate"
 )
 
-// endpointCache caches the result of probing the source's addresses: whether they belong to another Lockstep or to plain brokers, and
-// whether the source has a ledger. If they belong to a Lockstep, the mirror reads that Lockstep's ledger from the first use on.
+// endpointCache caches what kind of server a mirror's source is: another Lockstep or plain brokers, with or without a ledger. A probe of
+// the source's addresses finds that out. If the source is a Lockstep, the mirror keeps reading that Lockstep's ledger from the first time
+// it needs it.
 type endpointCache struct {
-	// turn holds a token while one caller probes the source, for at most endpointProbeTimeout. The callers that wait meanwhile can share
-	// one result.
-	turn chan struct{}
+	// probeToken holds a token while one caller probes the source, for at most endpointProbeTimeout. The callers that wait meanwhile can
+	// share one result.
+	probeToken chan struct{}
 
 	mu       sync.Mutex // never held during a request
 	probedAt time.Time  // when the newest probe began
@@ -123,8 +124,8 @@ func (s *runningMirror) cancelWhenLost(ctx context.Context) (_ context.Context, 
 	}
 }
 
-// movesClientsToPeer reports whether a switch at the source is moving the source's clients to this cluster, and waits for this Lockstep to
-// catch up. If that switch is given up, the clients stay on the source.
+// movesClientsToPeer reports whether a switch of the source's Lockstep is moving the source's clients to this cluster. It is true only if
+// that switch waits for this Lockstep to catch up. If the switch is given up, the clients stay on the source.
 func movesClientsToPeer(st ledger.Switch) bool {
 	// st is from the source's ledger, which calls its own cluster the destination. So SideDestination means that the clients are on the
 	// source. A switch that is under way (not settled) then moves them to this cluster.
@@ -190,17 +191,17 @@ func (s *runningMirror) followLedger() *ledger.View {
 	return theirs.Load().View
 }
 
-// sourceView returns the instance's copy of the source's ledger. It first probes the source's addresses, unless they were probed after
-// since. view is nil if the addresses don't belong to a Lockstep. bare then holds the source's topics that are themselves copies, and whose
-// Lockstep is bypassed.
+// sourceView returns the instance's copy of the source's ledger. It first checks whether the source's addresses belong to a Lockstep,
+// unless that was checked after the time since. If they don't, view is nil, and bare holds the source's topics that are themselves copies.
+// Such topics are being read without their Lockstep.
 func (s *runningMirror) sourceView(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error) {
 	l := &s.endpoint
 	select {
-	case l.turn <- struct{}{}:
+	case l.probeToken <- struct{}{}:
 	case <-ctx.Done():
 		return nil, nil, context.Cause(ctx)
 	}
-	defer func() { <-l.turn }()
+	defer func() { <-l.probeToken }()
 	l.mu.Lock()
 	fresh := l.probedAt.After(since)
 	l.mu.Unlock()
@@ -236,8 +237,9 @@ func (s *runningMirror) sourceView(ctx context.Context, since time.Time) (view *
 	return s.followLedger(), nil, nil
 }
 
-// failLoops makes the partitions FAILED whose records the source mirrors from this cluster, directly or through other clusters. The
-// source's ledger lists the clusters that each partition has come through, and that list can grow during mirroring (M18).
+// failLoops detects loops: partitions that the source itself mirrors from this cluster, directly or through other clusters. It makes these
+// partitions FAILED. The source's ledger lists the clusters that each partition has come through, and that list can grow during mirroring
+// (M18).
 func (s *runningMirror) failLoops() {
 	v := s.followedLedger()
 	self, source := s.clusterIDs()
@@ -354,8 +356,8 @@ func ledgerTopics(ctx context.Context, client []kgo.Opt, log *slog.Logger) (map[
 }
 
 // withShownIDs translates the topic ids in a partition's state from the source's ledger, so that they can be compared with the ids in this
-// cluster's ledger (W1). For its own cluster, each ledger stores the id that the brokers use. For the other cluster, it stores the id that
-// the other cluster's Lockstep showed to clients.
+// cluster's ledger (W1). A Lockstep may show clients a different topic id from the id that its brokers use. Each ledger stores the brokers'
+// id for its own cluster, but the shown id for the other cluster.
 func withShownIDs(r epoch.SourceRecord, theirs ledger.TopicIDs, self string, ours ledger.TopicIDs) epoch.SourceRecord {
 	if r.TopicID != "" && !theirs.Shown.IsZero() {
 		r.OwnTopicID = r.TopicID

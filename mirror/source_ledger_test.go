@@ -89,7 +89,7 @@ func TestSourceLedgerHoldsNobodyUp(t *testing.T) {
 		s := &runningMirror{
 			o:            MirrorOptions{Source: Access{Client: fakekafka.Options(t, c.ListenAddrs()), Dialer: dialer(t)}},
 			log:          slog.New(slog.DiscardHandler),
-			sharedSource: &sharedSource{client: cl, endpoint: endpointCache{turn: make(chan struct{}, 1)}},
+			sharedSource: &sharedSource{client: cl, endpoint: endpointCache{probeToken: make(chan struct{}, 1)}},
 			m:            &Manager{opts: Options{View: ledger.NewView(ledger.ViewOptions{Logger: slog.New(slog.DiscardHandler)})}},
 		}
 		ctx, cancel := context.WithCancel(t.Context())

@@ -23,8 +23,8 @@ func (s *runningMirror) limited() bool {
 	return ratenote.Limit(s.m.opts.View, s.o.Name, s.configuredLimit()) > 0
 }
 
-// followLimits regularly wakes shareLimit for the mirror and for each wave that has a rate limit, or has just had one. It also decides
-// which waves get fetchers and writers of their own, which depends on limits and switches.
+// followLimits regularly wakes shareLimit for each mirror or wave of this source that has a rate limit, or has just lost its limit. It also
+// decides which waves get fetchers and writers of their own (see separateWorkers).
 func (c *sharedSource) followLimits(ctx context.Context) {
 	tick := time.NewTicker(shareEvery)
 	defer tick.Stop()

@@ -14,8 +14,8 @@ import (
 )
 
 // A source may be far away, so every request that waits for another request delays the first record by a round trip. Independent requests
-// therefore run in parallel, even before the destination's ledger has been read. Their results are kept until this instance owns the ledger
-// partitions that it needs to use them.
+// therefore run in parallel, even before the destination's ledger has been read. This instance can use the results only once it owns ledger
+// partitions, so it keeps them until then.
 
 // fetchSnapshot requests the source's topics and their configs, and finds out whether the source has a ledger of its own. It writes
 // nothing, and does not need the destination's ledger.

@@ -14,11 +14,11 @@ import (
 )
 
 // The verdict states an upper bound on what a failover would lose. That bound is only as recent as the last list of the source's topics,
-// because a topic that was created since then may have records. So the list is requested far more often than metadata_refresh, which also
-// covers the configs.
+// because a topic that was created since then may have records. So the list is requested far more often than the topics and their configs
+// are synced (metadata_refresh).
 
-// The pause between two requests for the list of topics grows with the number of the source's partitions. Even the longest pause keeps the
-// bound on the loss below ten seconds, at which the alert fires.
+// The pause between two requests for the list of topics grows with the number of the source's partitions. An alert fires when the verdict's
+// bound on what a failover would lose reaches ten seconds. Even the longest pause keeps the bound below that.
 const (
 	listPauseMin, listPauseMax = 500 * time.Millisecond, 5 * time.Second
 	listPausePerPartition      = 2 * time.Millisecond
@@ -75,8 +75,8 @@ func (s *topicListCache) get() *listedTopics {
 	return s.newest
 }
 
-// stillHidden returns the hidden topics that are missing from list. The other hidden topics are listed now, so Lockstep's user may have got
-// the right to describe them.
+// stillHidden returns the topics in s.hidden that are missing from list too. It leaves out the topics that list contains, because
+// Lockstep's user may have got the right to describe them since.
 func (s *topicListCache) stillHidden(list *listedTopics) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,7 +116,8 @@ func (s *topicListCache) update(all *ask.Snapshot) {
 	s.newest = next
 }
 
-// withEarlierSizes returns now, a topic from the list that follows l, with its earlier partition counts filled in from l.
+// withEarlierSizes fills in the earlier partition counts of a topic, and returns the topic. now is the topic's entry in the newest list,
+// and l is the previous list.
 func (l *listedTopics) withEarlierSizes(name string, now listedTopic) listedTopic {
 	was, listed := l.topics[name]
 	switch {
@@ -139,7 +140,8 @@ func (c *sharedSource) watchTopics(ctx context.Context) {
 		all, err := requestMetadata(limited, c.slowClient, nil)
 		cancel()
 		if err != nil {
-			continue // The metadata poller reports a source that doesn't respond. Meanwhile the verdict's bound on the loss grows.
+			// The metadata poller reports a source that doesn't respond. Meanwhile the verdict's bound on what a failover would lose grows.
+			continue
 		}
 		c.sourceTopics.update(all)
 		for _, s := range c.parts {

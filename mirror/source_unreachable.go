@@ -86,8 +86,8 @@ func (m *Manager) SourceAway(mirror string) (since time.Time, why string) {
 }
 
 // SourceEnd returns the last known end offset of a partition on the source, or -1. current reports whether the source has just confirmed
-// the offset. here reports whether this instance is responsible for measuring the offset.
-func (m *Manager) SourceEnd(r *ledger.PartitionState) (end int64, current, here bool) {
+// the offset. responsible reports whether this instance is the one that must measure the offset.
+func (m *Manager) SourceEnd(r *ledger.PartitionState) (end int64, current, responsible bool) {
 	s := m.mirrorByName(r.Mirror)
 	if s == nil {
 		return -1, false, false
@@ -107,12 +107,12 @@ const probeTimeout = 3 * time.Second
 func (s *runningMirror) probeLags(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		backoff.Sleep(ctx, fault.Pause(failures, engine.ProbeEvery, fault.PauseMax))
-		parts, recs := s.engine.NeedingProbe()
+		parts, states := s.engine.NeedingProbe()
 		if len(parts) == 0 {
 			failures = 0
 			continue
 		}
-		ends := s.fetchHighWatermarks(ctx, recs, failover.SourceTimeouts{Total: probeTimeout, DialAfter: engine.ProbeEvery / 2})
+		ends := s.fetchHighWatermarks(ctx, states, failover.SourceTimeouts{Total: probeTimeout, DialAfter: engine.ProbeEvery / 2})
 		for _, p := range parts {
 			p.SetSourceEnd(ends)
 		}

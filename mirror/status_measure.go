@@ -27,12 +27,12 @@ type sampleCache struct {
 	othersMirror       bool                   // other instances owned some of the mirror's partitions
 	runningVersion     active.Cursor
 	cursor             active.Cursor
-	covered            cleanComparison      // zero if the last comparison has found an uncopied topic
+	lastClean          cleanComparison      // zero if the last comparison has found an uncopied topic
 	remeasure          map[partkey.Key]bool // the partitions that Glance measures even if they have not changed
 }
 
-// entry looks a partition up among the cached entries. It doesn't use the instance's copy of the ledger, which may have newer entries for
-// which the verdict has no measurements.
+// entry looks a partition up among the cached entries. It doesn't use the instance's copy of the ledger. That copy may have newer entries,
+// and the verdict has no measurements for them.
 func (m *sampleCache) entry(topic string, partition int32) *ledger.Partition {
 	i, found := slices.BinarySearchFunc(m.entries, partkey.Of(topic, partition), compareEntry)
 	if !found {
@@ -54,7 +54,7 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 		last.mine = mine
 		last.perLedgerPartition = [ledger.Partitions]int{}
 		last.remeasure = map[partkey.Key]bool{}
-		last.covered = cleanComparison{}
+		last.lastClean = cleanComparison{}
 		last.runningVersion = s.engine.RosterVersion()
 		last.cursor = s.engine.ChangeCursor()
 		own := make([]*ledger.Partition, 0, len(entries)/len(m.mirrors))
@@ -75,8 +75,9 @@ func (m *Manager) Measure(entries []*ledger.Partition) []judged.Sample {
 	return out
 }
 
-// Glance is a cheaper form of [Manager.Measure], whose cost depends on how many partitions have changed since Measure was last called. The
-// samples have no readings for the other partitions. Glance returns nil if partitions have been added or removed.
+// Glance is a cheaper form of [Manager.Measure]. Its cost depends on how many partitions have changed since Measure was last called.
+// Healthy partitions that have not changed get no readings of their own in the result. Glance returns nil if partitions have been added or
+// removed.
 func (m *Manager) Glance() []judged.Sample {
 	mine := m.owned.Mine()
 	now := time.Now()
@@ -187,8 +188,9 @@ func (s *runningMirror) hasNoTopics() bool {
 	return !st.At.IsZero()
 }
 
-// whyIdle says why a partition doesn't run although its state in the ledger may be MIRRORING. A partition that has never run is not
-// reported as unlisted, because its topic may just be newer than this instance's last sync of the topics.
+// whyIdle says why a partition doesn't run although its state in the ledger may be MIRRORING. unlisted is true if the last sync of the
+// topics has not found the partition's topic. It is false for a partition that has never run, because that topic may just be newer than the
+// sync.
 func (s *runningMirror) whyIdle(e *ledger.Partition) (unlisted bool, why string) {
 	st := s.topics.State()
 	t := st.Topics[e.Topic]

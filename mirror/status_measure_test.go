@@ -47,9 +47,9 @@ func TestStuckPartitionsKeepNoOthersFromStarting(t *testing.T) {
 		working, began := 0, time.Now()
 		room := startLimiter{working: func() int { return working }, limit: 10}
 		for ; working < 40; working++ {
-			require.True(t, room.await(t.Context(), startPatience))
+			require.True(t, room.await(t.Context(), startStallTimeout))
 			require.Equal(t, working >= 10, time.Since(began) > 0)
 		}
-		require.Equal(t, 2*(startPatience+startPause), time.Since(began))
+		require.Equal(t, 2*(startStallTimeout+startPause), time.Since(began))
 	})
 }

@@ -22,12 +22,12 @@ func (s *runningMirror) storeIdleIncludes(listed kadm.TopicDetails) {
 	s.m.warnings.idleIncludes.Store(s.o.Name, topicrules.UnmatchedIncludes(s.filter.rules(), slices.DeleteFunc(names, ledger.IsDrillTopic)))
 }
 
-// addCoverageFindings adds to a sample the reasons why some of the source's topics may be missing from it, even if all its partitions are
-// healthy. othersMirror is true if other instances mirror some of the partitions.
-func (s *runningMirror) addCoverageFindings(x *judged.Sample, lacking []uncopiedTopic, othersMirror bool, now time.Time) {
+// addCoverageFindings adds to the measurement x the reasons why it may not cover all of the source's topics. Such reasons can exist even if
+// all measured partitions are healthy. othersMirror is true if other instances mirror some of the partitions.
+func (s *runningMirror) addCoverageFindings(x *judged.Sample, uncopied []uncopiedTopic, othersMirror bool, now time.Time) {
 	for _, topic := range s.grownSinceFailover(now) {
 		x.Findings.Add("topic", topic, judged.Trouble{
-			Kind:    judged.KindLate,
+			Kind:    judged.KindDiverged,
 			Title:   "with new partitions on the source",
 			Cause:   "somebody has added them on the old cluster since the failover, and may write to them",
 			Remedy:  "Move that client here. Then add the partitions here too, and append their records.",
@@ -35,12 +35,12 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, lacking []uncopied
 		})
 	}
 	// An instance without partitions may be assigned some at any time, so its own findings about the source matter too.
-	spare := othersMirror && len(x.Partitions) == 0
+	ownsNothing := othersMirror && len(x.Partitions) == 0
 	heardLately := func(r judged.Reading) bool { return now.Sub(r.Heard) <= x.Quiet }
-	if !spare && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, heardLately) {
+	if !ownsNothing && x.Vouched.Partitions == 0 && !slices.ContainsFunc(x.Partitions, heardLately) {
 		return // The mirror has failed over, or has a more serious problem.
 	}
-	s.addUncopiedFindings(x, lacking)
+	s.addUncopiedFindings(x, uncopied)
 	if idle, ok := s.m.warnings.idleIncludes.Load(s.o.Name); ok {
 		for _, i := range idle.([]topicrules.UnmatchedInclude) {
 			t := judged.Trouble{
@@ -66,8 +66,8 @@ func (s *runningMirror) addCoverageFindings(x *judged.Sample, lacking []uncopied
 }
 
 // addUncopiedFindings adds a finding for each selected topic of the source that is not being copied although nothing has failed.
-func (s *runningMirror) addUncopiedFindings(x *judged.Sample, lacking []uncopiedTopic) {
-	for _, u := range lacking {
+func (s *runningMirror) addUncopiedFindings(x *judged.Sample, uncopied []uncopiedTopic) {
+	for _, u := range uncopied {
 		switch {
 		case s.topics.DeletedAfterFailover(u.topic):
 			x.Findings.Add("topic", u.topic, judged.DeletedAfterFailover(s.o.Name, u.topic))

@@ -24,8 +24,8 @@ type uncopiedTopic struct {
 	trouble judged.Trouble
 }
 
-// cleanComparison caches the result that every selected topic in one list of the source's topics is being copied, and the time up to which
-// that is known. It saves comparing the same list with the ledger again.
+// cleanComparison is the cached result of a comparison of the source's topics with the ledger that has found no uncopied topic. It holds
+// the compared list of topics, and the time up to which the result is known to be true. It saves comparing the same list again.
 type cleanComparison struct {
 	list  *listedTopics
 	until time.Time
@@ -42,8 +42,8 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 	if s.topics.Deleted() {
 		return nil
 	}
-	if s.lastSample.covered.list == list {
-		x.Coverage.Listed = s.lastSample.covered.until
+	if s.lastSample.lastClean.list == list {
+		x.Coverage.Listed = s.lastSample.lastClean.until
 		return nil
 	}
 	view := s.m.opts.View
@@ -73,14 +73,15 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 		case first == nil:
 			u = s.describeUncopied(name, t.createdAfter(0))
 		case first.Record == nil: // The topic's entry is unreadable, or was lost together with a ledger.
-		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster: // Another wave's sample covers the topic.
+		case first.Record.Mirror != s.o.Name && first.Record.SourceCluster == list.cluster:
+			// Another mirror or wave of the same source measures the topic.
 			continue
 		case s.m.local.BeingRemoved(name), deletenote.Recopied(view, first.Record, now): // The topic's copy is gone.
 		case first.Record.Mirror != s.o.Name, deletenote.Orphan(view, name) != nil, s.topics.HasNameConflict(name):
 		case fronted && first.Stopped() && first.Mark() == 0: // An operator has failed the topic over without a switch.
 			u.trouble = judged.LeftOnSource(name)
 		case first.Record.State == epoch.StateStopped:
-			// Either the topic's clients have left the source, or its partitions already make the bound on the loss unknown.
+			// Either the topic's clients have left the source, or its partitions already make the verdict report an unknown loss.
 			continue
 		case idsDiffer(first.Record.SourceTopicID, t.id):
 			u = s.describeUncopied(name, t.createdAfter(0))
@@ -100,7 +101,7 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 		}
 	}
 	if len(all) == 0 {
-		s.lastSample.covered = cleanComparison{list: list, until: x.Coverage.Listed}
+		s.lastSample.lastClean = cleanComparison{list: list, until: x.Coverage.Listed}
 	}
 	slices.SortFunc(all, func(a, b uncopiedTopic) int { return cmp.Compare(a.topic, b.topic) })
 	x.Uncopied = make(map[string]int32, len(all))
@@ -111,8 +112,8 @@ func (s *runningMirror) findUncopied(x *judged.Sample, entry entryLookup, now ti
 	return all
 }
 
-// clientsReturned reports whether a topic's clients have moved back to the source, according to a switch state that the source's ledger has
-// and this cluster's ledger doesn't have yet.
+// clientsReturned reports whether a topic's clients may have moved back to the source. That is the case if the source's ledger shows such a
+// switch, and this cluster's ledger doesn't show it yet.
 func (s *runningMirror) clientsReturned(theirs *ledger.View, topic string) bool {
 	p := theirs.Partition(topic, 0)
 	if p == nil || p.Record == nil || p.Record.SourceCluster != s.m.clusterID() {

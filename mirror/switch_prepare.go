@@ -29,8 +29,8 @@ func (m *Manager) ReadAhead(ctx context.Context, mirror string) {
 	wg.Wait()
 }
 
-// AwaitsSource reports whether a Lockstep in front of a mirror's source has yet to fail a partition over as part of a switch. A failback of
-// the partition could only wait for that failover. AwaitsSource sends no request.
+// AwaitsSource reports whether the source's own Lockstep has yet to fail a partition over as part of a switch. Until it has done so, a
+// failback of the partition on this cluster would only wait. AwaitsSource sends no request.
 func (m *Manager) AwaitsSource(mirror, topic string, partition int32) bool {
 	s := m.mirrorByName(mirror)
 	if s == nil {

@@ -119,9 +119,9 @@ func (h topicSyncHooks) Unfit(topic string, since time.Time) []string {
 	return h.s.topics.PendingConfigs(topic, since)
 }
 
-// whyUnready returns why an idle partition of a topic can't fail back yet. sure means that waiting won't help. It implements
-// [engine.Options].Unready.
-func (s *runningMirror) whyUnready(topic string, since time.Time) (why string, sure bool) {
+// whyNotReady returns why a topic's idle partitions, which run without copying, can't fail back yet. sure is true if waiting won't help. It
+// implements [engine.Options].WhyNotReady.
+func (s *runningMirror) whyNotReady(topic string, since time.Time) (why string, sure bool) {
 	why, sure = s.topics.FailbackBlocker(topic, since)
 	if why == "" {
 		s.wake.Wake()
@@ -137,9 +137,9 @@ func (m *Manager) configsContested(topic string) bool {
 
 // asListing returns a function that looks up a topic's id and partition count in a cluster's metadata.
 func asListing(c *engine.Cluster) topics.Listing {
-	return func(topic string) (_ *topics.Metadata, sure bool) {
+	return func(topic string) (_ *topics.IDAndCount, sure bool) {
 		if t := c.Topics[topic]; t != nil {
-			return &topics.Metadata{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.Covers(topic)
+			return &topics.IDAndCount{ID: t.ID, Partitions: int32(len(t.Partitions))}, c.Covers(topic)
 		}
 		return nil, c.Covers(topic)
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// TryTiering checks whether the copies of topics that use tiered storage can use tiered storage too. For each copy that doesn't and won't,
-// it returns the reason. It changes nothing. rf is the replication factor, as in CreateTopics.
+// TryTiering checks whether the copies of topics with tiered storage can use tiered storage too. It returns, by topic, why a copy is not
+// tiered and can't become tiered. It changes nothing. rf is the replication factor, as in CreateTopics.
 func TryTiering(ctx context.Context, dst *kadm.Client, f ConfigFilter, rf int16, topics []string) (map[string]error, error) {
 	const key = topicrules.RemoteStorage
 	described, err := dst.DescribeTopicConfigs(ctx, topics...)

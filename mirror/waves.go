@@ -35,7 +35,7 @@ func (f *TopicFilter) Within(view *ledger.View, s *waves.Selection, name string)
 	return (*TopicFilter)(topicrules.Within(f.rules(), func(topic string) bool { return wavenote.HandlesTopic(view, s, name, topic) }))
 }
 
-// wholeMirror returns the mirror that s is a wave of. If s is not a wave, it returns s.
+// wholeMirror returns the whole mirror, of which the wave s is a part. If s is not a wave, it returns s.
 func (s *runningMirror) wholeMirror() *runningMirror {
 	if s.o.Waves == nil {
 		return s
@@ -43,8 +43,8 @@ func (s *runningMirror) wholeMirror() *runningMirror {
 	return s.m.mirrorByName(s.o.Waves.Mirror())
 }
 
-// sameWholeMirror reports whether a mirror's name in the ledger refers to the whole mirror that s belongs to, or to one of that mirror's
-// current or former waves.
+// sameWholeMirror reports whether name, a mirror's name from the ledger, belongs to the same whole mirror as s. The name may be that of the
+// whole mirror itself, or of a current or former wave.
 func (s *runningMirror) sameWholeMirror(name string) bool {
 	whole := s.wholeMirror().o.Name
 	return slices.Contains(s.o.Waves.Waves(), name) || wavenote.MirrorOf(s.m.opts.View, name) == whole
@@ -98,17 +98,20 @@ func canHandOver(view *ledger.View, e *ledger.Partition, to string) bool {
 	if r.State != epoch.StateStopped {
 		return true // The partition is still a copy, so clients can't write to it under either mirror.
 	}
-	// The partition is STOPPED, so its mirror's switch decides whether it is closed to writes (Held), and whether it fails back by itself
-	// (Restarts). The handover must neither open or close it, nor begin or lose a failback.
+	// The partition is STOPPED. So its mirror's switch decides whether clients are kept from writing to it (WritesBlocked), and whether it
+	// fails back by itself (Restarts). The handover must not change whether clients can write, and must neither cause nor cancel a
+	// failback.
 	return was.WritesBlocked() == now.WritesBlocked() && !was.Restarts() && !now.Restarts()
 }
 
-// leftByRemovedWave reports whether a switch has failed a partition over for a wave that was removed from the configuration before the
-// partition could fail back. Such a partition would never be mirrored again, unless the mirror named by to takes it over.
+// leftByRemovedWave reports whether a partition is stuck in STOPPED because its wave was removed from the configuration. A switch has
+// failed the partition over, and the wave was removed before the failback. The partition would never be mirrored again, unless the mirror
+// named by to takes it over.
 func (s *runningMirror) leftByRemovedWave(e *ledger.Partition, to string) bool {
 	view, r := s.m.opts.View, e.Record
 	stoppedForFormerWave := s.m.mirrorByName(r.Mirror) == nil && r.State == epoch.StateStopped
-	// The clients of both mirrors must be on the same cluster with no switch under way, and the partition must be due to fail back.
+	// The removed wave and the new mirror must have their clients on the same cluster, with no switch under way. The partition must also be
+	// due to fail back.
 	return stoppedForFormerWave && wavenote.CanReassign(view, r.Mirror, to) && view.Role(e).Restarts()
 }
 
@@ -160,12 +163,12 @@ func (c *sharedSource) followWaves(ctx context.Context) {
 	if len(whole.o.Waves.Waves()) == 0 && !slices.ContainsFunc(wavenote.WaveNote.All(view), ours) {
 		return
 	}
-	homes := map[string]string{} // each topic's wave, according to the configuration file
+	waveOf := map[string]string{} // each topic's wave, according to the configuration file
 	for had := map[string]int(nil); backoff.Sleep(ctx, handOverEvery); {
 		has := map[string]int{}
 		misassigned := map[string]bool{}
-		if len(homes) > maxCachedTopics {
-			clear(homes)
+		if len(waveOf) > maxCachedTopics {
+			clear(waveOf)
 		}
 		view.Each(func(e *ledger.Partition) {
 			if e.Record == nil {
@@ -175,10 +178,10 @@ func (c *sharedSource) followWaves(ctx context.Context) {
 			if whole.o.Waves == nil {
 				return
 			}
-			if homes[e.Topic] == "" {
-				homes[e.Topic] = whole.o.Waves.OfTopic(e.Topic)
+			if waveOf[e.Topic] == "" {
+				waveOf[e.Topic] = whole.o.Waves.OfTopic(e.Topic)
 			}
-			if homes[e.Topic] != e.Record.Mirror {
+			if waveOf[e.Topic] != e.Record.Mirror {
 				misassigned[e.Record.Mirror] = true
 			}
 		})
@@ -198,10 +201,10 @@ func (c *sharedSource) followWaves(ctx context.Context) {
 	}
 }
 
-// alongside returns, by name, the other parts of the whole mirror (the mirror itself and its waves) whose clients are on the source. A
-// consumer group may read from one part and write to another, so its offsets wait for the copies of all parts (R9). While a switch is
-// FENCED, alongside returns nil, because the clients that move write only to their own part.
-func (s *runningMirror) alongside(fenced bool) map[string]*runningMirror {
+// otherPartsOnSource returns, by name, the other parts of the whole mirror whose clients are on the source. A part is the mirror itself or
+// one of its waves. A consumer group may read from one part and write to another, so its offsets wait for the copies of all parts (R9).
+// While a switch is FENCED the result is nil, because the clients that move write only to their own part.
+func (s *runningMirror) otherPartsOnSource(fenced bool) map[string]*runningMirror {
 	if fenced || len(s.o.Waves.Waves()) == 0 {
 		return nil
 	}

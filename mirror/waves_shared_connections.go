@@ -20,8 +20,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// sharedSource holds the Kafka clients and the cached metadata of a source cluster that a mirror shares with its waves. So a wave needs no
-// connections of its own, and few requests. The engines of the mirror and its waves share further connections ([engine.Options].Beside).
+// sharedSource holds the Kafka clients and the cached metadata of a source cluster. A mirror shares it with its waves, so that a wave needs
+// no connections of its own, and few requests. The engines of the mirror and its waves share further connections
+// ([engine.Options].ShareWith).
 type sharedSource struct {
 	parts      []*runningMirror // the mirror and its waves
 	client     *kgo.Client      // for the source
@@ -35,7 +36,7 @@ type sharedSource struct {
 	ledgerReader atomic.Pointer[sourceLedgerReader]
 	groupIO      *groups.SharedClients // nil if groups are not synced
 
-	groupConfigsTurn, quotasTurn ctxsync.Lock // Each lock lets only one [clientConfigSync] of its kind run at a time.
+	groupConfigsLock, quotasLock ctxsync.Lock // Each lock lets only one [clientConfigSync] of its kind run at a time.
 }
 
 // sharedSourceFor returns the sharedSource of a mirror or a wave. It creates the sharedSource at the first call for that mirror or any of
@@ -51,7 +52,7 @@ func (m *Manager) sharedSourceFor(o MirrorOptions) (*sharedSource, error) {
 		return nil, fmt.Errorf("client for the source: %w", err)
 	}
 	c := &sharedSource{
-		client: client, clients: conns.NewClients(client, o.Source.Client), slowClient: client, endpoint: endpointCache{turn: make(chan struct{}, 1)},
+		client: client, clients: conns.NewClients(client, o.Source.Client), slowClient: client, endpoint: endpointCache{probeToken: make(chan struct{}, 1)},
 		poller: newMetadataPoller(client, func(err error) { m.log.Warn("source metadata not refreshed", "mirror", o.Name, "err", err) }),
 	}
 	m.sharedSources = append(m.sharedSources, c)
@@ -84,7 +85,8 @@ func (c *sharedSource) add(s *runningMirror) {
 		},
 		updateBrokers: func(now *engine.Cluster) {
 			if s.engine.SourceMetadata() != nil {
-				// Otherwise the shared fetchers could get outdated broker addresses from this engine.
+				// This engine has no topics now, but its list of brokers is still updated. Otherwise the fetchers that the waves share
+				// could get outdated addresses from it.
 				s.engine.SetSource(now)
 			}
 		},
@@ -99,16 +101,16 @@ func (c *sharedSource) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	first := c.parts[0]
-	var beside []*engine.Engine
+	var otherEngines []*engine.Engine
 	for _, s := range c.parts[1:] {
-		beside = append(beside, s.engine)
+		otherEngines = append(otherEngines, s.engine)
 	}
-	wg.Go(func() { first.engine.WatchDirect(ctx, first.o.Refresh, beside...) })
+	wg.Go(func() { first.engine.WatchDirect(ctx, first.o.Refresh, otherEngines...) })
 	wg.Go(func() { c.poller.run(ctx) })
 	wg.Go(func() { c.watchTopics(ctx) })
 	wg.Go(func() { c.watchHidden(ctx, first.o.Refresh) })
 	wg.Go(func() { c.followLimits(ctx) })
-	if len(beside) > 0 { // The waves send their lookups concurrently, so starting them leaves many unused connections in the pools.
+	if len(otherEngines) > 0 { // The waves send their lookups concurrently, so starting them leaves many unused connections in the pools.
 		wg.Go(func() {
 			for backoff.Sleep(ctx, trimEvery) {
 				first.engine.SourcePool().Trim()

@@ -23,7 +23,7 @@ func (s *runningMirror) siblings() []wavenote.Sibling {
 	return wavenote.Siblings(s.m.opts.View, s.o.Name, s.sourceID())
 }
 
-func (s *runningMirror) departedGroups() []string { return wavenote.MovedGroups(s.siblings()) }
+func (s *runningMirror) movedGroups() []string { return wavenote.MovedGroups(s.siblings()) }
 
 // hasMoved returns a function that reports whether a consumer group has moved to the destination with any wave or mirror of this source. A
 // group whose switch is still FENCED doesn't count as moved, because that switch still copies the group's configs.
@@ -59,11 +59,11 @@ func (m *Manager) serveSiblings(ctx context.Context) (again <-chan time.Time) {
 	return again
 }
 
-// SettleGroups waits for the offset commits that the mirrors had begun before the call. Later commits leave out the groups that another
-// mirror's FENCED switch is moving, according to the instance's copy of the ledger.
+// SettleGroups waits for the offset commits that the mirrors had begun before the call. Later commits skip the groups that a FENCED switch
+// of another mirror is moving, once this instance has read that state from the ledger.
 func (m *Manager) SettleGroups(ctx context.Context) error {
 	for _, s := range m.mirrors {
-		if s.groups != nil && len(s.departedGroups()) > 0 {
+		if s.groups != nil && len(s.movedGroups()) > 0 {
 			if err := s.groups.AwaitWrites(ctx); err != nil {
 				return err
 			}

@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/zeroloss/reporter"
 )
 
-// Transactions is the interface through which the mirrors take part in protecting transactions with zero_loss. It reports whether fronts
-// store the outcomes of transactions in the zero-loss journal, a topic on the destination. It also closes that journal to new outcomes
-// before a failover.
+// Transactions is the interface through which the mirrors take part in protecting transactions with zero_loss. Fronts may store the
+// outcomes of transactions in the zero-loss journal, a topic on the destination. The interface reports whether they do so, and closes the
+// journal to new outcomes before a failover.
 type Transactions = reporter.Transactions
 
 // Protect turns on zero loss. The mirrors then report to the fronts up to which offsets the protected topics would survive the loss of
@@ -32,8 +32,9 @@ func (m *Manager) Protect(j *journal.Journal, protects func(topic string) bool, 
 	}
 }
 
-// urgentFunc returns the value for [ownership.MemberOptions].Urgent, which makes instances evict a dead instance quickly. It returns nil if
-// a mirror has SameOffsets, because a fill is safe only if a takeover lasts longer than such an eviction (H28).
+// urgentFunc returns the value for [ownership.MemberOptions].Urgent, which makes the instances take a dead instance's partitions over
+// quickly. It returns nil if a mirror has SameOffsets. The fill of such a mirror relies on a slower takeover, so that the former owner no
+// longer writes when its successor begins (H28).
 func (o Options) urgentFunc() func() bool {
 	if !o.Urgent || slices.ContainsFunc(o.Mirrors, func(m MirrorOptions) bool { return m.SameOffsets != nil }) {
 		return nil

@@ -151,7 +151,7 @@ func (q *ProduceRequest) SetAcks(acks int16) {
 	binary.BigEndian.PutUint16(q.body[q.topicsAt-6:], uint16(acks)) // acks and the timeout come directly before the topics
 }
 
-// Count gives the number of refused and of all partitions.
+// Count returns the number of refused partitions, and the number of all partitions.
 func (q *ProduceRequest) Count() (refused, all int) {
 	for i := range q.Topics {
 		all += len(q.Topics[i].Partitions)
@@ -169,8 +169,8 @@ func (t *ProduceTopic) countRefused() (n int) {
 	return n
 }
 
-// EncodeAllowed resets parts and writes the request into it, without the refused partitions and the topics that they
-// leave empty. Each remaining partition aliases the original body.
+// EncodeAllowed resets parts and writes the request into it. It omits the refused partitions, and the topics whose partitions are all
+// refused. Each remaining partition aliases the original body.
 func (q *ProduceRequest) EncodeAllowed(parts *Parts) {
 	parts.Reset()
 	flex := q.Version >= produceFlexible

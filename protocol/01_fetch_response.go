@@ -124,7 +124,7 @@ func (t *FetchTopic) AddPartition(partition int32) *FetchPartition {
 	return p
 }
 
-// MapEndpoints maps the addresses in NodeEndpoints.
+// MapEndpoints replaces each broker's address in NodeEndpoints with the address that f returns.
 func (r *FetchResponse) MapEndpoints(f AddressFunc) {
 	for i := range r.NodeEndpoints {
 		e := &r.NodeEndpoints[i]

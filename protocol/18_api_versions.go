@@ -7,9 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// FeatureName is the name of the supported feature, in version 1, that Lockstep's proxy adds to ApiVersions responses to identify itself.
-// If a mirror's source is itself a copy, the mirror requires this feature. Without the proxy, the mirror would read the brokers' own
-// offsets instead of those that clients see (H18).
+// FeatureName is the supported feature that Lockstep's proxy adds to ApiVersions responses to identify itself. The feature's version is 1.
+// If a mirror's source is itself a copy, the mirror requires this feature of the source. Without the proxy, the mirror would read the
+// brokers' own offsets instead of those that clients see (H18).
 const FeatureName = "lockstep.proxy"
 
 const errUnsupportedVersion = 35
@@ -154,8 +154,8 @@ func HasFeature(body []byte, version int16) (bool, error) {
 	return false, nil
 }
 
-// UnsupportedApiVersionsBody returns the response to an ApiVersions request of an unknown version. It is a v0 body with error 35 that lists
-// only the range of ApiVersions itself, so that the client can retry with an older version (KIP-511). The body needs a v0 header.
+// UnsupportedApiVersionsBody returns the response to an ApiVersions request of an unknown version. The response is a v0 body with error 35,
+// and needs a v0 header. It lists only the versions of ApiVersions itself, so that the client can retry with an older version (KIP-511).
 func UnsupportedApiVersionsBody() []byte {
 	a, _ := LookupAPI(KeyApiVersions)
 	b := appendI16(nil, errUnsupportedVersion)

@@ -184,7 +184,7 @@ func readEndpoints(r *wireReader) (es []endpoint, found bool) {
 	return es, true
 }
 
-// mapWith maps the endpoints and reports whether any changed.
+// mapWith replaces each endpoint's address with the address that f returns, and reports whether any address changed.
 func (t *responseTail) mapWith(f AddressFunc) (changed bool) {
 	for i := range t.endpoints {
 		e := &t.endpoints[i]

@@ -12,11 +12,11 @@ const maxTail = 1 << 20
 
 // TailRewriter rewrites the broker addresses in a Fetch or ShareFetch response while the response streams through the proxy. Such a
 // response may have 50 MB, and its node endpoints (KIP-951) come last. The rewriter reads only lengths, and passes the bytes before the
-// endpoints through in chunks of any size. It buffers only the tail, which is one byte if no partition has moved.
+// endpoints through in chunks of any size. It buffers only the rest, called the tail, which is one byte if no partition has moved.
 //
-// The tail must keep its length, because the frame's size has already been sent. A shorter tail is padded with an unknown tagged field,
-// which all readers skip. A longer tail first loses its racks and then endpoints, starting with the last. That is safe, because clients
-// refresh their metadata if an endpoint is missing.
+// The tail must keep its length, because the frame's size has already been sent. If the rewritten tail is shorter, it is padded with an
+// unknown tagged field, which all readers skip. If it is longer, the rewriter first drops the racks and then endpoints, starting with the
+// last. That is safe, because clients refresh their metadata if an endpoint is missing.
 type TailRewriter struct {
 	skim      skimmer
 	f         AddressFunc
@@ -74,7 +74,7 @@ func (t *TailRewriter) Feed(chunk []byte) (pass int, tail []byte, err error) {
 	return pass, tail, err
 }
 
-// fitTail maps the endpoints in the response's tail b, and returns a tail of the same length as b.
+// fitTail replaces the brokers' addresses in b, which is the end of a response. The result has the same length as b.
 func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 	t, err := parseTail(b, tagged)
 	if err != nil {
@@ -102,8 +102,8 @@ func fitTail(b []byte, tagged bool, f AddressFunc) ([]byte, error) {
 	}
 }
 
-// padTo encodes t in exactly want bytes. It returns false if t is too long, or if it is one byte short, because no
-// tagged field is that small.
+// padTo encodes t in exactly want bytes, by adding a tagged field as padding. It returns false if t is too long. It also returns false if t
+// is one byte short, because no tagged field is that small.
 func (t responseTail) padTo(want int) ([]byte, bool) {
 	out := t.appendTo(make([]byte, 0, want))
 	if len(out) == want {

@@ -53,7 +53,7 @@ const (
 	TouchOffsets
 	// TouchEpochs means that the proxy translates the leader epochs of mirrored topics.
 	TouchEpochs
-	// TouchHandled means that a handler in the proxy responds to requests for a mirrored topic.
+	// TouchHandled means that the proxy itself handles the requests that concern a mirrored topic.
 	TouchHandled
 	// TouchRefused means that a handler may refuse the request for mirrored topics.
 	TouchRefused
@@ -70,20 +70,21 @@ type Apart uint8
 const (
 	// ApartOwn means that the API concerns only the cluster that the client is on.
 	ApartOwn Apart = iota + 1
-	// ApartUse means that the API writes, reads or joins a group. The source refuses it for topics and groups that have moved away, and a
-	// copy accepts no writes.
+	// ApartUse means that the API writes records, reads records, or joins a group. The source refuses it for topics and groups that have
+	// moved away, and a copy accepts no writes.
 	ApartUse
-	// ApartChange means that the API changes a topic or a group. Only the cluster that is the home of the topic or group accepts it.
+	// ApartChange means that the API changes a topic or a group. It is accepted only on the cluster that the topic's or group's wave
+	// currently uses.
 	ApartChange
 	// ApartCopy means that the API queries offsets. The destination responds from its copy, and the source refuses it for topics and groups
 	// that have moved away.
 	ApartCopy
-	// ApartHome means that the API lists a group's members or a topic's producers. Only the cluster that is the home of the group or topic
-	// accepts it.
+	// ApartHome means that the API lists a group's members or a topic's producers. It is accepted only on the cluster that the group's or
+	// topic's wave currently uses.
 	ApartHome
-	// ApartEach means that the API covers many topics or groups at once, and gets a response without an error. Metadata creates a topic
-	// only on the topic's home cluster. ListGroups omits the other cluster's groups. DescribeConfigs returns each topic's configs from the
-	// topic's home cluster.
+	// ApartEach means that the API covers many topics or groups at once, so it is not refused. Each topic has its home on the cluster that
+	// its wave currently uses. Metadata creates a topic only on that cluster, and DescribeConfigs returns the topic's configs from that
+	// cluster. ListGroups omits the other cluster's groups.
 	ApartEach
 )
 
@@ -109,7 +110,8 @@ func (a API) Advertised() bool { return a.Touch&TouchBlocked == 0 }
 // Flexible reports whether a version uses compact lengths and tagged fields.
 func (a API) Flexible(version int16) bool { return version >= a.FlexibleFrom }
 
-// RequestHeaderVersion is 0 (no client id), 1 or 2 (tagged fields).
+// RequestHeaderVersion returns the version of the request header for a version of the API. Header v0 has no client id, and header v2 has
+// tagged fields.
 func (a API) RequestHeaderVersion(version int16) int {
 	switch {
 	case a.Key == KeyControlledShutdown && version == 0:
@@ -120,7 +122,8 @@ func (a API) RequestHeaderVersion(version int16) int {
 	return 1
 }
 
-// ResponseHeaderVersion is 0 or 1 (tagged fields); for ApiVersions always 0.
+// ResponseHeaderVersion returns the version of the response header for a version of the API: 1 with tagged fields, and otherwise 0. For
+// ApiVersions it is always 0.
 func (a API) ResponseHeaderVersion(version int16) int {
 	if a.Key != KeyApiVersions && a.Flexible(version) {
 		return 1
@@ -138,7 +141,7 @@ func (a API) MaxHandled(limit int) int {
 	return min(limit, 4<<20)
 }
 
-// LookupAPI finds a key in the table.
+// LookupAPI returns the description of the Kafka API with the given key, or false if the key is unknown.
 func LookupAPI(key int16) (API, bool) {
 	if key < 0 || int(key) >= len(table) {
 		return API{}, false
@@ -146,7 +149,7 @@ func LookupAPI(key int16) (API, bool) {
 	return table[key], true
 }
 
-// APIs returns a copy of the table, by key.
+// APIs returns a copy of the table of all Kafka APIs, indexed by key.
 func APIs() []API { return append([]API(nil), table[:]...) }
 
 const (

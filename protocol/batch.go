@@ -80,7 +80,7 @@ var (
 	ErrMagic = errors.New("record batch is not of message format v2")
 	// ErrCorruptBatch means that sizes, counts or records contradict each other.
 	ErrCorruptBatch = errors.New("corrupt record batch")
-	// ErrCRC means that the batch's CRC-32C is wrong. This package never gives such a batch a valid one.
+	// ErrCRC means that the batch's CRC-32C is wrong. This package never gives such a batch a valid CRC.
 	ErrCRC = errors.New("record batch with a wrong CRC")
 	// ErrControlBatch marks a control batch. Brokers refuse it from clients, so skip it.
 	ErrControlBatch = errors.New("control batch")
@@ -88,8 +88,8 @@ var (
 	ErrEmptyBatch = errors.New("record batch without records")
 	// ErrHoles marks a batch with fewer records than offsets. Brokers refuse it, so Densify it first.
 	ErrHoles = errors.New("record batch with holes")
-	// ErrLogAppendTime marks a batch of the timestamp type LogAppendTime. Brokers refuse it or replace the append time
-	// with the producer's times, so Densify it first.
+	// ErrLogAppendTime marks a batch of the timestamp type LogAppendTime. Brokers refuse such a batch, or replace its append time with the
+	// producer's times. So convert it with Densify first.
 	ErrLogAppendTime = errors.New("record batch with timestamp type LogAppendTime")
 )
 
@@ -190,7 +190,8 @@ func (b Batch) BaseTimestamp() int64 { return b.int64(offBaseTimestamp) }
 // batch when LogAppendTime.
 func (b Batch) MaxTimestamp() int64 { return b.int64(offMaxTimestamp) }
 
-// ProducerID is the producer id, or -1 if there is none. A value of -2 or less is part of the mirror's [Stamp].
+// ProducerID is the producer id, or -1 if there is none. In a mirrored batch, a value of -2 or less encodes the source offset (see
+// [Stamp]).
 func (b Batch) ProducerID() int64 { return b.int64(offProducerID) }
 
 // ProducerEpoch is the producer's epoch, -1 for none.

@@ -8,13 +8,11 @@ import (
 // crcTable is read-only; hash/crc32 recognises it and uses the CPU's own instruction.
 var crcTable = crc32.MakeTable(crc32.Castagnoli)
 
-// CRCUpdate returns a message's CRC-32C after a range of its bytes has changed, without reading the message. crc is the
-// message's old CRC, before and after are the CRCs of the range alone, and behind is the number of bytes after the
-// range, which must be below 2^33.
+// CRCUpdate returns a message's CRC-32C after a range of its bytes has changed, without reading the message. crc is the message's old CRC.
+// before and after are the CRCs of the range alone. behind is the number of bytes after the range, and must be below 2^33.
 //
-// If both CRCs of the range start from the same value, before XOR after is the CRC of the difference. The following
-// bytes multiply it, as a polynomial over GF(2), by x^(8·behind) mod P. That takes two multiplications up to 4 MiB, and
-// three for longer batches.
+// If both CRCs of the range start from the same value, before XOR after is the CRC of the difference. The following bytes multiply that
+// CRC, as a polynomial over GF(2), by x^(8·behind) mod P. That takes two multiplications up to 4 MiB, and three for longer batches.
 func CRCUpdate(crc, before, after uint32, behind int) uint32 {
 	return crc ^ crcShift(before^after, uint64(behind))
 }
@@ -32,8 +30,8 @@ func crcShift(crc uint32, n uint64) uint32 {
 	return crc
 }
 
-// crcDigit is the number of bits in one digit of a length. Each digit has a table of powers, and the tables total 24
-// KiB.
+// crcDigit is the number of bits in each digit into which crcShift splits a length. Each digit has a table of powers (crcPowers), and the
+// tables total 24 KiB.
 const crcDigit = 11
 
 // crcPowers[i][d] is x^(8·d·2^(11·i)) mod P: one factor per digit of the length.

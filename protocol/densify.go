@@ -58,8 +58,8 @@ func Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batch, error) {
 	return NewRecoder(DefaultMaxOut).Undensify(b, v, epoch, logAppend)
 }
 
-// VirtualCount returns the number of offsets that a renumbered batch covered on the source. For a batch that the cleaner has emptied, it
-// returns the number of offsets in the batch's header. The errors are those of Undensify.
+// VirtualCount returns the number of source offsets that a batch covered before [Densify] renumbered its records. For a batch that the
+// cleaner has emptied, it returns the number of offsets in the batch's header. The errors are those of Undensify.
 func VirtualCount(b Batch) (int64, error) { return NewRecoder(DefaultMaxOut).VirtualCount(b) }
 
 // Records calls f for each record until f returns false. The RecordView is valid only during the call. Records doesn't check the CRC, and
@@ -113,14 +113,14 @@ func (r *Recoder) Densify(b Batch, logAppend bool) (Batch, error) {
 			rec.TimestampDelta = appended
 			changed = true
 		}
-		var own []byte
+		var deltaValue []byte
 		if holes {
-			own = binary.AppendUvarint(value[:0], uint64(rec.OffsetDelta))
-			own = binary.AppendUvarint(own, uint64(last))
+			deltaValue = binary.AppendUvarint(value[:0], uint64(rec.OffsetDelta))
+			deltaValue = binary.AppendUvarint(deltaValue, uint64(last))
 			rec.OffsetDelta = count
 		}
 		count++
-		r.appendRecord(rec, rec.Headers, own)
+		r.appendRecord(rec, rec.Headers, deltaValue)
 		return nil
 	})
 	if err != nil {
@@ -153,7 +153,7 @@ func (r *Recoder) Undensify(b Batch, v int64, epoch int32, logAppend bool) (Batc
 	}
 	previous, last := int32(-1), int32(-1)
 	err := r.rebuild(b, func(rec *RecordView) error {
-		// different times mean a merged batch, which ByAppendTime splits
+		// Records with different times come from a merged batch. Such a batch stays CreateTime, and ByAppendTime splits it later.
 		logAppend = logAppend && b.Timestamp(*rec) == b.MaxTimestamp()
 		headers, delta, l, err := rec.splitDeltaHeader()
 		if err != nil {

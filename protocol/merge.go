@@ -7,9 +7,8 @@ import (
 	"slices"
 )
 
-// A small batch costs brokers and readers as much overhead as a large one, so the mirror can merge neighbours. The
-// records keep all their bytes except the two deltas that count from the batch's header. The boundaries between the
-// batches are lost.
+// A small batch costs brokers and readers as much overhead as a large one, so the mirror can merge neighbouring batches. The records keep
+// all their bytes except the offset delta and the timestamp delta. The boundaries between the batches are lost.
 
 // MergesWith reports, from the headers alone, whether Merge can append next to b. next must begin where b ends and use
 // the same codec. Both must be acceptable to a broker as they are, and neither may have a delete horizon.
@@ -159,8 +158,8 @@ func (b Batch) rewritable() bool {
 	return !b.IsControl() && b.NumRecords() > 0 && !b.HasDeleteHorizon()
 }
 
-// MergeSparse is like Merge, but needs only JoinsWith to hold for each pair of neighbours. It returns a renumbered
-// batch, as if Densify had converted one source batch that reaches from the first batch's base to the last batch's end.
+// MergeSparse is like Merge, but allows holes in and between the batches: neighbouring batches need to satisfy only JoinsWith. The result's
+// records are renumbered, as [Densify] would do for a single source batch that covers all the offsets.
 func (r *Recoder) MergeSparse(list []Batch) (Batch, error) {
 	codec, err := commonCodec(list)
 	if err != nil {
@@ -176,9 +175,9 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 		return nil, ErrEmptyBatch
 	}
 	first := list[0].withCodec(codec)
-	span := list[len(list)-1].NextOffset() - first.BaseOffset()
-	if span > math.MaxInt32 {
-		return nil, fmt.Errorf("%w: %d offsets in one batch", ErrTooLarge, span)
+	offsetCount := list[len(list)-1].NextOffset() - first.BaseOffset()
+	if offsetCount > math.MaxInt32 {
+		return nil, fmt.Errorf("%w: %d offsets in one batch", ErrTooLarge, offsetCount)
 	}
 	latest := first.MaxTimestamp()
 	count := int32(0)
@@ -192,19 +191,19 @@ func (r *Recoder) MergeSparseAs(codec Codec, list []Batch) (Batch, error) {
 		if !b.CheckCRC() {
 			return nil, fmt.Errorf("%w: at offset %d", ErrCRC, b.BaseOffset())
 		}
-		later := b.BaseTimestamp() - first.BaseTimestamp()
-		further := int32(b.BaseOffset() - first.BaseOffset())
+		timestampShift := b.BaseTimestamp() - first.BaseTimestamp()
+		offsetShift := int32(b.BaseOffset() - first.BaseOffset())
 		r.records = records
 		err := r.forEachRecord(b, func(rec *RecordView) error {
-			own := binary.AppendUvarint(value[:0], uint64(further+rec.OffsetDelta))
-			own = binary.AppendUvarint(own, uint64(span-1))
-			rec.TimestampDelta += later
+			deltaValue := binary.AppendUvarint(value[:0], uint64(offsetShift+rec.OffsetDelta))
+			deltaValue = binary.AppendUvarint(deltaValue, uint64(offsetCount-1))
+			rec.TimestampDelta += timestampShift
 			if b.LogAppendTime() {
 				rec.TimestampDelta = b.MaxTimestamp() - first.BaseTimestamp()
 			}
 			rec.OffsetDelta = count
 			count++
-			r.appendRecord(rec, rec.Headers, own)
+			r.appendRecord(rec, rec.Headers, deltaValue)
 			return nil
 		})
 		if err != nil {

@@ -1,7 +1,8 @@
 package protocol
 
 // A batch with LogAppendTime has one timestamp for all its records. When the mirror merges such batches, each record keeps the timestamp of
-// its original batch. So the proxy must split the merged batch again, and consumers get one batch for each timestamp.
+// its original batch. The merged batch then has several timestamps, so the proxy must split it again. Consumers get one batch for each
+// timestamp.
 
 // PrecedesAppended reports whether [Recoder.MergeSparseAs] can merge two batches that both have LogAppendTime. For batches without
 // LogAppendTime, use [Batch.Precedes]. The mirror flags the merged batch as log-append-time, so that consumers get that timestamp type

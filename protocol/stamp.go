@@ -14,7 +14,8 @@ import (
 // negative. Package epoch defines Flags and Hole.
 type Stamp struct {
 	V int64 // the base offset on the source, 0 … 2^50-1
-	// the number of source offsets skipped between the previous batch's end (by its header) and V; 255 means that many or more
+	// the number of source offsets without a record before V, counted from the end in the previous batch's header; 255 means that many or
+	// more
 	Hole  uint8
 	Flags uint8 // 5 bits
 	Gen   int16 // the generation: the number of the log range (span) that the batch belongs to, >= 0
@@ -31,7 +32,7 @@ const (
 	stampFlagMask  = 31
 )
 
-// ErrStamp means that a value of a stamp does not fit its field.
+// ErrStamp means that a value of a [Stamp] is too large or too small for its place in the batch's header.
 var ErrStamp = errors.New("stamp out of range")
 
 func (s Stamp) check() error {
@@ -88,9 +89,9 @@ func (b Batch) producible() error {
 	return nil
 }
 
-// ReadStamp returns the stamp, and false if the batch has none (producerId >= -1).
-// It validates nothing: a batch that Lockstep did not write may have unknown
-// flags, or a negative Gen or Epoch.
+// ReadStamp returns the source offset, epoch and flags that the mirror has written into the batch's header. It returns false if the header
+// has none (producerId >= -1). It validates nothing: a batch that Lockstep did not write may have unknown flags, or a negative Gen or
+// Epoch.
 func (b Batch) ReadStamp() (Stamp, bool) {
 	pid := b.ProducerID()
 	if pid >= -1 {

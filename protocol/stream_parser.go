@@ -121,7 +121,7 @@ func (s *skimmer) start(shape []skimField) {
 	s.shift = 0
 }
 
-// feed consumes b up to the end of the shape and returns the number of bytes consumed. done reports whether it reached
+// feed consumes b up to the end of the skimmer's list of fields, and returns the number of bytes consumed. done reports whether it reached
 // that end.
 func (s *skimmer) feed(b []byte) (n int, done bool, err error) {
 	for {

@@ -332,7 +332,7 @@ func grow[T any](s []T) ([]T, *T) {
 	return s, &s[len(s)-1]
 }
 
-// keepString returns old when it equals b (no allocation), else a copy of b.
+// keepString returns b as a string. If old equals b, it returns old, which saves an allocation.
 func keepString(old string, b []byte) string {
 	if old == string(b) {
 		return old

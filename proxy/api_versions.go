@@ -72,15 +72,17 @@ func (s *session) brokerVersions() *versionRanges {
 	return s.route.topology.versions(s.brokerID)
 }
 
-// rewriteApiVersions limits a broker's ApiVersions response to the versions that Lockstep supports, and keeps the result for this
-// connection's handlers.
+// rewriteApiVersions limits a broker's ApiVersions response to the versions that Lockstep supports. The session remembers the result, to
+// choose the versions of the proxy's own requests.
 func (s *session) rewriteApiVersions(version int16, body []byte) ([]byte, error) {
 	out, err := protocol.IntersectApiVersions(body, version, protocol.ApiVersionsOptions{})
 	if err != nil {
 		return nil, err
 	}
 	resp := kmsg.NewPtrApiVersionsResponse()
-	if len(out) < 2 || out[0]|out[1] != 0 { // An error response has no versions to keep, and error code 35 comes in a v0 body.
+	if len(out) < 2 || out[0]|out[1] != 0 {
+		// An error response has no versions to remember. It is not parsed, because UNSUPPORTED_VERSION (35) comes in the format of version
+		// 0.
 		return out, nil
 	}
 	resp.SetVersion(version)

@@ -6,9 +6,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// BrokerListener selects the listener of a cluster's brokers to which the proxy connects the clients of a [Listener], and says how the
-// clients log in there. With the zero value, clients log in themselves, at the brokers' listener that Lockstep uses for its own
-// connections.
+// BrokerListener says how the clients of a [Listener] reach one cluster: at which port of the brokers, with or without TLS, and whether the
+// proxy logs in on their behalf. With the zero value, clients use the same port as Lockstep itself, and their logins pass through.
 type BrokerListener struct {
 	Port      int  // replaces the port of each broker and bootstrap address, unless 0
 	Plaintext bool // the brokers use no TLS on this port

@@ -26,7 +26,7 @@ func (s *session) countClient(head requestHead, start []byte) {
 		// The session has been counted already.
 		return
 	case s.listener.inProcess != nil:
-		// The connection comes from within this process, and is no further client.
+		// The connection comes from within this process, so it doesn't count as a client.
 		return
 	case head.key == protocol.KeyApiVersions:
 		// An ApiVersions request may be a mere health check.

@@ -21,7 +21,8 @@ type needsSampler struct {
 	side      epoch.Side
 	connNeeds needs.ConnNeeds
 
-	closing  bool           // the connection is to close, so that the client logs in again and its login can be tried at the other cluster
+	// the connection must close, so that the client logs in again and the proxy can test that login at the other cluster
+	closing  bool
 	diverted *divertedLogin // not nil while the client's login is sent to the other cluster
 }
 
@@ -41,8 +42,8 @@ func (s *session) beginSampling() {
 	h.setLoginIdentity()
 }
 
-// setLoginIdentity fills in the parts of the client's login that don't come from SASL: the certificate's subject and the listener. If any
-// listener has its own settings for reaching the brokers ([needs.Routes]), these parts are the same at both clusters.
+// setLoginIdentity fills in the parts of the client's identity that don't come from SASL: the certificate's subject and the listener. If
+// any listener has its own settings for reaching the brokers ([needs.Routes]), these parts are the same for both clusters.
 func (h *needsSampler) setLoginIdentity() {
 	s := h.s
 	if !slices.ContainsFunc(s.p.listeners, func(l *listener) bool { return l.At != [2]BrokerListener{} }) {
@@ -54,8 +55,8 @@ func (h *needsSampler) setLoginIdentity() {
 	if s.cert == nil {
 		return
 	}
-	// The subject of the client's certificate is part of its login if the brokers are shown a certificate in its name (Listener.Identity).
-	// It also is if the proxy swaps logins and the client has not begun SASL, because the subject then selects the user.
+	// The subject of the client's certificate is part of the login in two cases. Either the proxy presents a certificate with that subject
+	// to the brokers (Listener.Identity). Or the proxy swaps logins and the client has not begun SASL, so the subject selects the user.
 	if s.listener.Identity != nil || (s.listener.swapsAnywhere() && h.Login.Mechanism == "") {
 		h.Login.Subject = tlsconf.Subject(s.cert)
 		h.SASLOverridesSubject = s.listener.Identity == nil
@@ -116,8 +117,8 @@ func (h *needsSampler) TopicName(id [16]byte) string {
 	return ""
 }
 
-// inspectAndSample parses the header of the request at the start of b, like inspect. If the request is chosen for the sample,
-// inspectAndSample also requires its body. If need is above 0, the caller must call again when b has that many bytes.
+// inspectAndSample parses the header of the request at the start of b, like inspect. It also decides whether the request is sampled, in
+// which case b must hold the request's body too. If need is above 0, the caller must call again when b has that many bytes.
 func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err error) {
 	need, head, err = s.inspect(b)
 	h := s.frontState.sampler
@@ -153,7 +154,8 @@ func (s *session) inspectAndSample(b []byte) (need int, head requestHead, err er
 	return 0, head, nil
 }
 
-// sampleRequest passes the start of each request, including its size field, to the sampler. It may change the request's kind to reqDivert.
+// sampleRequest passes the start of a request, including its size field, to the sampler. It changes the request's kind to reqDivert if the
+// request belongs to a login that is to be tested at the other cluster.
 func (h *needsSampler) sampleRequest(head *requestHead, start []byte) {
 	var frame []byte
 	if head.sampled {
@@ -177,9 +179,9 @@ func (h *needsSampler) sampleRequest(head *requestHead, start []byte) {
 	}
 }
 
-// sampleStreamed passes the start of a response that is about to stream to the sampler. It reports whether the response must be buffered
-// instead, so that the sampler can read it whole. A response with records is never buffered for this. If b holds only a part of such a
-// response, the request counts as authorised.
+// sampleStreamed passes b, the start of a response that is about to stream, to the sampler. It reports whether the response must be
+// buffered instead, so that the sampler can read it whole. A response with records is never buffered for the sampler. If b holds only a
+// part of such a response, the sampler assumes that the broker has authorised the request.
 func (s *session) sampleStreamed(a *inflightRequest, size int, b []byte) (buffer bool) {
 	h := s.frontState.sampler
 	switch {
@@ -197,8 +199,8 @@ func (s *session) sampleStreamed(a *inflightRequest, size int, b []byte) (buffer
 	return false
 }
 
-// sampleResponse passes a whole response to the sampler as the broker has sent it, so that Lockstep's own refusals don't count. It returns
-// the body that the sampler has read.
+// sampleResponse passes a whole response to the sampler before the proxy changes it, so that the sampler doesn't take Lockstep's own
+// refusals for the broker's. It returns the body that the sampler has read.
 func (s *session) sampleResponse(a *inflightRequest, frame []byte) (body []byte) {
 	if h := s.frontState.sampler; h != nil && h.AwaitsResponse(a.key, a.corr) {
 		if _, n, err := protocol.ParseResponseHeader(a.key, a.version, frame); err == nil && len(frame) <= sampler.MaxSampleBytes {

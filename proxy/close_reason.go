@@ -14,22 +14,23 @@ type CloseReason uint8
 
 // The reasons for closing a connection, in no particular order.
 const (
-	ReasonClientEOF        CloseReason = iota // the client closed, or its connection broke
-	ReasonBrokerEOF                           // the broker closed, or its connection broke
-	ReasonFrameTooLarge                       // a frame above limits.max_frame_bytes
-	ReasonBadFrame                            // the client sent something that is no Kafka frame
-	ReasonLooksLikeTLS                        // a TLS hello on a plaintext listener
-	ReasonLooksLikeHTTP                       // an HTTP request
-	ReasonUnknownAPI                          // an API key or version that was not advertised
-	ReasonSlowConsumer                        // the client read almost none of its buffered responses for limits.idle_timeout
-	ReasonIdle                                // no request for limits.idle_timeout
-	ReasonStalledFrame                        // too little of a half-sent request arrived within limits.stalled_frame_timeout
-	ReasonHandshakeTimeout                    // no first request, or no swapped login, within limits.handshake_timeout
-	ReasonConnectFailed                       // no broker could be reached for this connection
-	ReasonDraining                            // Lockstep shuts down
-	ReasonAcks0Refused                        // a Produce with acks=0 was refused, and has no response to carry the error
-	ReasonProtocolError                       // the broker sent a response that belongs to no request, or can't be parsed
-	// the instance's copy of the ledger is too old to serve a mirrored topic, or changed while a response was awaited
+	ReasonClientEOF     CloseReason = iota // the client closed, or its connection broke
+	ReasonBrokerEOF                        // the broker closed, or its connection broke
+	ReasonFrameTooLarge                    // a frame above limits.max_frame_bytes
+	ReasonBadFrame                         // the client sent something that is no Kafka frame
+	ReasonLooksLikeTLS                     // a TLS hello on a plaintext listener
+	ReasonLooksLikeHTTP                    // an HTTP request
+	ReasonUnknownAPI                       // an API key or version that was not advertised
+	ReasonSlowConsumer                     // the client read almost none of its buffered responses for limits.idle_timeout
+	ReasonIdle                             // no request for limits.idle_timeout
+	ReasonStalledFrame                     // too little of a half-sent request arrived within limits.stalled_frame_timeout
+	// the first request, or the login that the proxy verifies, did not come within limits.handshake_timeout
+	ReasonHandshakeTimeout
+	ReasonConnectFailed // no broker could be reached for this connection
+	ReasonDraining      // Lockstep shuts down
+	ReasonAcks0Refused  // a Produce with acks=0 was refused, and has no response to carry the error
+	ReasonProtocolError // the broker sent a response that belongs to no request, or can't be parsed
+	// the instance's copy of the ledger is too old to serve a mirrored topic, or has changed while a request waited for its response
 	ReasonViewStale
 	ReasonMaxConnections      // above limits.max_connections
 	ReasonMaxConnectionsPerIP // above limits.max_connections_per_ip
@@ -41,7 +42,7 @@ const (
 	ReasonMemory
 	ReasonMaxAge            // the connection was open for limits.max_connection_age
 	ReasonInternal          // a fault of Lockstep
-	ReasonSwitched          // the front now passes its clients on by another route, as after a switch
+	ReasonSwitched          // the front has moved its clients to other broker connections, as in a switch
 	ReasonLoginTrial        // an operator has asked to try the client's login at the other cluster
 	ReasonLoginRefused      // the login that Lockstep verifies is wrong or missing, or its user has been removed
 	ReasonBrokerLoginFailed // Lockstep could not log in at the broker on the client's behalf
@@ -77,8 +78,8 @@ func (r CloseReason) expected() bool {
 var errMemory = errors.New("the client takes an answer too slowly while others wait for memory: " +
 	"raise limits.proxy_memory, or lower limits.fetch_upstream_max_bytes")
 
-// warnLimiter is a rate limit for one kind of warning, which keeps the log readable when thousands of clients retry. It allows one warning
-// every ten seconds, and counts the other lines, which go to debug level. The metric of closed connections still counts every close.
+// warnLimiter is a rate limit for one kind of warning in the log. It keeps the log readable when thousands of clients retry. It allows one
+// warning every ten seconds. The other lines are counted, and logged at debug level.
 type warnLimiter struct {
 	last    atomic.Int64 // unix nanoseconds of the last warning
 	skipped atomic.Int64
@@ -95,8 +96,8 @@ func (c *warnLimiter) level(r CloseReason, now time.Time) (level slog.Level, ski
 	return c.next(now)
 }
 
-// next returns the log level for a line that deserves a warning, and with a warning the number of lines that went to debug level since the
-// last one.
+// next returns the log level for a line that deserves a warning: warning if the rate limit allows one, and otherwise debug. With a warning,
+// skipped is the number of lines that went to debug level since the previous warning.
 func (c *warnLimiter) next(now time.Time) (level slog.Level, skipped int64) {
 	last := c.last.Load()
 	if now.UnixNano()-last < int64(warnInterval) || !c.last.CompareAndSwap(last, now.UnixNano()) {
@@ -106,7 +107,7 @@ func (c *warnLimiter) next(now time.Time) (level slog.Level, skipped int64) {
 	return slog.LevelWarn, c.skipped.Swap(0)
 }
 
-// reasonOf returns the reason for a close that a handler asks for.
+// reasonOf returns the close reason for a fault that a request handler has reported.
 func reasonOf(f virtual.Fault) CloseReason {
 	switch f {
 	case virtual.FaultBadFrame:
@@ -123,8 +124,9 @@ func reasonOf(f virtual.Fault) CloseReason {
 	return ReasonInternal
 }
 
-// invitesRetry reports whether the client has done nothing wrong, so that a new connection may work. An orderly close by the broker doesn't
-// qualify. It may mean that the client has not logged in, so the client must see an orderly close too.
+// invitesRetry reports whether the client should be made to retry, because it has done nothing wrong and a new connection may work. That is
+// not so after an orderly close by the broker. Such a close may mean that the client has not logged in, so the client must see an orderly
+// close too.
 func (r CloseReason) invitesRetry(err error) bool {
 	switch r {
 	case ReasonConnectFailed, ReasonBrokerLoginFailed, ReasonSwitched, ReasonDraining, ReasonViewStale, ReasonCertificateRemoved:

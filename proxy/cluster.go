@@ -19,7 +19,7 @@ type cluster struct {
 	bootstrap []string
 	topology  *topology
 	nextSeed  atomic.Uint32
-	seats     seatnote.Reader // zero unless the cluster has a ledger
+	seats     seatnote.Reader // reads the group members' seats from the ledger; zero unless the cluster has a ledger
 	members   seats.MemberTable
 
 	tls         func(addr string) *tls.Config            // settings for the broker connections of clients; nil means plaintext
@@ -32,14 +32,15 @@ type route struct {
 	*cluster
 	handler requestHandler
 	policy  zeroloss.ReleasePolicy // decides which responses zero loss holds; nil if none is ever held
-	// If through is set, each session connects to a second session of this proxy instead of a broker. The second session uses this route.
+	// If through is set, each client's session connects to a second session of this proxy instead of a broker. That second session uses the
+	// route in through.
 	through     *route
-	plain       bool        // the handler has no state that belongs to one front
+	plain       bool        // the handler has no state that belongs to one front, so fronts can share this route
 	epochRaise  int32       // added to the leader epochs that clients see (see Front.Open)
 	movedAt     time.Time   // when the clients were moved here from the other cluster, or zero
 	warnedAcks0 atomic.Bool // the log has warned that records with acks=0 may have been lost when the clients left this route
-	// workersDeadline is the time after movedAt from which Kafka Connect's workers may form their group. It is 0 until the first worker has
-	// tried.
+	// workersDeadline is how long after movedAt Kafka Connect's workers must wait before they may form their group. It is 0 until the first
+	// worker has tried.
 	workersDeadline atomic.Int64
 	seatsUnread     atomic.Bool // set while readSeats waits for the ledger
 }

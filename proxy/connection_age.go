@@ -25,8 +25,8 @@ func (s *session) untilAgeCheck(lim *Limits) time.Duration {
 	over, limited := s.overAge(lim, time.Now())
 	switch {
 	case !limited, s.closeWhenIdle && s.draining:
-		// Nothing is due, because the age has no limit, or the session is too old and already takes no further requests. The session's
-		// timer fires once in each IdleTimeout anyway, so this value adds no check.
+		// No check is due: either the age has no limit, or the session is too old and is already draining. Returning IdleTimeout causes no
+		// extra check, because the session's timer fires that often anyway.
 		return lim.IdleTimeout
 	case over < 0:
 		return -over

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// socketCounts counts the clients' sockets, in total and by IP address, to enforce the limits on connections. The limits apply to sockets
-// rather than sessions, because a socket outlives its session while a slow client reads the remaining bytes.
+// socketCounts counts the clients' open sockets, in total and by IP address, to enforce the limits on connections. A socket still counts
+// after the proxy has stopped serving its client, while that client reads the remaining bytes.
 type socketCounts struct {
 	sockets atomic.Int64
 

@@ -2,8 +2,8 @@ package proxy
 
 import "time"
 
-// stallBytes is the least number of bytes that must be transferred within a time limit. A peer that sends or reads only a byte now and then
-// (slow loris) counts as stalled.
+// stallBytes is the least number of bytes that must be transferred within a time limit. So a client that sends or reads only a byte now and
+// then (slow loris) counts as stalled.
 const stallBytes = 64 << 10
 
 // stallCheck holds a connection's byte counts at the last periodic check, to detect a client that sends or reads too slowly. A timer runs

@@ -11,7 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// drainPace is the time that each open connection adds to the period over which a drain spreads the closing of connections.
+// drainPace is the time per open connection over which a shutdown spreads the closing of connections. For example, 100 connections are
+// closed within 5 s.
 const drainPace = 50 * time.Millisecond
 
 // drainLinger is how long a client may take to notice an orderly close. An idle client may notice the close only when it has something to
@@ -19,8 +20,8 @@ const drainPace = 50 * time.Millisecond
 const drainLinger = time.Second
 
 // drain ends all sessions gracefully and waits for them, for at most Limits.DrainTimeout. Each session stops taking requests at a random
-// moment, and closes when its open requests have their responses. So the clients don't all reach the other instances at once. The moments
-// lie in the first four fifths of the timeout, and closer together if there are few sessions (drainPace).
+// moment, so that the clients don't all reach the other instances at once. A session closes when its open requests have their responses.
+// The random moments lie within the first four fifths of the timeout, or within a shorter period if there are few sessions (drainPace).
 func (p *Proxy) drain() {
 	p.draining.Store(true) // sessions that start now end at once
 	timeout := p.limits().DrainTimeout
@@ -76,7 +77,7 @@ const (
 	hurryLinger = 20 * time.Millisecond
 )
 
-// drainQuickly replaces drain if Hurry was called. It closes each session as soon as the client can lose nothing.
+// drainQuickly replaces drain if Hurry was called. It closes each session as soon as closing loses nothing for the client.
 func (p *Proxy) drainQuickly() {
 	began := time.Now()
 	timeout := p.limits().DrainTimeout
@@ -154,8 +155,9 @@ func (p *Proxy) closeAll() {
 }
 
 // Drain waits for all client writes to mirrored topics that began before the call. A write has ended when it has its response or has lost
-// its connection. Later writes see at least the ledger state that the caller saw. So read a new state, call Drain, and then acknowledge the
-// state. Drain may be called at any time and concurrently. It fails only when ctx ends.
+// its connection. Later writes are checked against a ledger state that is at least as new as the caller's. So to acknowledge a new state,
+// the caller reads it, calls Drain, and only then acknowledges it. Drain may be called at any time and concurrently. It fails only when ctx
+// ends.
 func (p *Proxy) Drain(ctx context.Context) error {
 	if p.handlers == nil {
 		return nil

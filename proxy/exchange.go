@@ -15,23 +15,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// exchange is the state of one buffered client request, from its arrival until the proxy has responded to it or forwarded it. A handler
-// uses the exchange to send its own requests to the broker and to reply to the client. It implements virtual.Exchange.
+// exchange is the state of one buffered client request, from its arrival until the proxy has responded to it or forwarded it. The code that
+// handles the request uses the exchange to send further requests to the broker, and to reply to the client. It implements virtual.Exchange.
 type exchange struct {
 	s             *session
 	hdr           protocol.RequestHeader
 	frame         []byte
-	localResponse []byte // a ready response, if the request goes to neither a handler nor the broker
+	localResponse []byte // a response that the proxy has prepared itself; if set, neither a handler nor the broker gets the request
 	ended         bool
-	since         int64    // the position in the zero-loss journal when the exchange started
+	since         int64    // how far the front had read the zero-loss journal when the exchange started
 	bodies        [][]byte // the brokers' responses to the handler's requests; their buffers are freed at the end
 	cancelTimers  []func()
 	onEnd         []func() // the functions that were passed to OnEnd
 
-	guarded bool       // package guard must check the request first
-	amend   moved.Edit // edits the response, for example to add the guard's refusals; may be nil
+	guarded      bool       // package guard must first check whether the request is allowed
+	responseEdit moved.Edit // edits the response, for example to add the guard's refusals; may be nil
 
-	decider     zeroloss.TxnRecorder // nil unless the request must be written to the zero-loss journal
+	txnRecorder zeroloss.TxnRecorder // nil unless the request must be written to the zero-loss journal
 	skipHandler bool                 // no handler needs to see the request
 
 	withheld func(held.Withheld) // the function that was passed to OnWithheld
@@ -93,16 +93,16 @@ func (x *exchange) Send(req kmsg.Request, cb func(body []byte, err error)) {
 }
 
 func (x *exchange) SendFrame(key, version int16, bufs [][]byte, cb func(body []byte, err error)) {
-	if x.decider != nil && key == x.hdr.Key {
+	if x.txnRecorder != nil && key == x.hdr.Key {
 		x.sendJournalled(version, bufs, true, cb)
 		return
 	}
-	x.askFrame(key, version, bufs, true, cb)
+	x.sendToBroker(key, version, bufs, true, cb)
 }
 
-// askFrame sends a request to the broker, and calls cb with the response. asked says that a handler has created the request, rather than
-// the client.
-func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb func(body []byte, err error)) {
+// sendToBroker sends a request to the broker, and calls cb with the response. fromHandler is set if a handler has created the request,
+// rather than the client.
+func (x *exchange) sendToBroker(key, version int16, bufs [][]byte, fromHandler bool, cb func(body []byte, err error)) {
 	if x.ended {
 		return
 	}
@@ -114,15 +114,15 @@ func (x *exchange) askFrame(key, version int16, bufs [][]byte, asked bool, cb fu
 	}
 	// Correlation ids need not be unique, because responses are matched to requests by their order.
 	head := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 64), key, version, x.hdr.CorrelationID, x.hdr.ClientID)
-	edit := x.outgoing(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, asked, bufs)
+	edit := x.editRequest(protocol.RequestHeader{Key: key, Version: version, ClientID: x.hdr.ClientID}, fromHandler, bufs)
 	s.inflight.push(inflightRequest{key: key, version: version, corr: x.hdr.CorrelationID, kind: respOwn, x: x, cb: cb, edit: edit})
 	s.watchLink(key)
 	s.send(withSize(head, bufs))
 }
 
-func (x *exchange) outgoing(hdr protocol.RequestHeader, asked bool, body [][]byte) moved.Edit {
+func (x *exchange) editRequest(hdr protocol.RequestHeader, fromHandler bool, body [][]byte) moved.Edit {
 	if e, ok := x.s.route.handler.(requestEditor); ok {
-		return e.EditRequest(hdr, asked, body...)
+		return e.EditRequest(hdr, fromHandler, body...)
 	}
 	return nil
 }
@@ -178,10 +178,11 @@ func (x *exchange) Reply(body [][]byte) {
 	s.enter()
 	defer s.leave()
 	if s.withholdsRecords(x.hdr.Key) {
-		// After the clients have moved back, the source has mirrored topics too, so a handler may reply with records there.
+		// A handler may reply with records on the source too, because the source has mirrored topics after a failback. These records must
+		// be withheld like a broker's.
 		body = [][]byte{s.noRecordsBody(x.hdr.Version)}
-	} else if x.amend != nil {
-		whole, err := x.amend(bytes.Join(body, nil))
+	} else if x.responseEdit != nil {
+		whole, err := x.responseEdit(bytes.Join(body, nil))
 		if err != nil {
 			s.close(ReasonProtocolError, err)
 			return
@@ -209,7 +210,7 @@ func (x *exchange) Forward() {
 	if x.ended {
 		return
 	}
-	if x.decider != nil {
+	if x.txnRecorder != nil {
 		x.forwardJournalled()
 		return
 	}
@@ -229,7 +230,7 @@ func (x *exchange) Forward() {
 		h.noResponse = p.acks == 0
 	}
 	s.iov[0] = x.frame[x.hdr.HeaderLen:]
-	s.awaitResponse(h, x.holdRequest(s.journalPosition()), x.outgoing(x.hdr, false, s.iov[:1]).Then(x.amend))
+	s.awaitResponse(h, x.holdRequest(s.journalPosition()), x.editRequest(x.hdr, false, s.iov[:1]).Then(x.responseEdit))
 	size := protocol.AppendFrameSize(s.small[:0], len(x.frame))
 	s.iov = [3][]byte{size, x.frame, nil}
 	s.send(s.iov[:2])

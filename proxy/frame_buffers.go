@@ -1,7 +1,7 @@
 package proxy
 
 const (
-	initialFrameCap = 32 << 10 // a buffer's first size, however large the frame's size field is
+	initialFrameCap = 32 << 10 // the largest initial size of a buffer, even if the frame's size field announces more
 	maxKeptFrameCap = 1 << 20  // larger buffers are kept only until the next garbage collections
 	maxKeptFrames   = 16       // free buffers that each loop keeps
 	frameGrowBy     = 2

@@ -39,18 +39,18 @@ type Source struct {
 	Writer *ledger.Writer
 }
 
-// FrontSeen holds statistics about a front's clients since a switch last began to make their requests wait (the switch's fence): how many
-// connections there are, how many moved, and how long they waited.
+// FrontSeen holds statistics about a front's clients during the latest switch: how many connections there are, how many moved, and how long
+// their requests waited. The counts begin when the switch starts to make requests wait ([Front.Fence]).
 type FrontSeen struct {
-	Connections int           // connections that are open, or were open when the switch's fence ended
+	Connections int           // connections that are open, or were open when the switch let requests pass again
 	Moved       int           // connections that were moved to the other cluster
 	Unread      int           // writes that reached a broker, but whose responses reached no client
 	LongestWait time.Duration // the longest time that the switch made a request wait
 }
 
-// Front controls the listeners whose Cutover names one mirror. It passes their clients on to either the mirror's source or the destination,
-// and makes their requests wait during a switch. A new Front accepts connections, but their requests wait until Open is called. A Front is
-// safe for concurrent use.
+// Front controls all listeners that serve the clients of one mirror (see Listener.Cutover). It passes the clients' requests on to either
+// the mirror's source or the destination, and makes the requests wait during a switch. A new Front accepts connections, but their requests
+// wait until Open is called. A Front is safe for concurrent use.
 type Front struct {
 	p            *Proxy
 	mirror       string
@@ -61,19 +61,20 @@ type Front struct {
 	rules        atomic.Pointer[waves.Rules]
 	parent       *Front // for a wave's front, the front of the wave's mirror; otherwise nil
 	waveSet      atomic.Pointer[waveFrontSet]
-	// throttledUntil is the time, in Unix nanoseconds, until which some client of the front's listeners counts as throttled. It is set only
-	// on a mirror's front, not on a wave's.
+	// throttledUntil is the time, in Unix nanoseconds, until which at least one client counts as throttled by a broker. It is set only on a
+	// mirror's front, and covers the clients of the mirror's waves too.
 	throttledUntil atomic.Int64
 
 	settleLock  ctxsync.Lock
 	settleRound int64 // counts the calls of Settle; guarded by settleLock
 
-	mu          sync.Mutex // serialises changes of routing and source; event loops never take it
-	endSource   context.CancelFunc
-	otherTxnIDs *switched.TxnIDSnapshot   // the transactional ids that the other cluster had when the switch's last fence began
+	mu        sync.Mutex // serialises changes of routing and source; event loops never take it
+	endSource context.CancelFunc
+	// the transactional ids that the other cluster had when Fence last began to make requests wait
+	otherTxnIDs *switched.TxnIDSnapshot
 	dropped     bool                      // Drop was called since the last Open
 	writer      *ledger.Writer            // set by UseLedger
-	policies    [2]zeroloss.ReleasePolicy // by side; set by Protect
+	policies    [2]zeroloss.ReleasePolicy // the rules for holding responses for zero loss, indexed by [epoch.Side]; set by Protect
 }
 
 // routing is an immutable snapshot of a front's state. It says to which cluster the front's clients go, and which of their requests may
@@ -140,8 +141,8 @@ func (f *Front) reroute(c *cluster) {
 
 var errEnded = errors.New("the proxy has ended")
 
-// Open lets requests pass to the cluster on one side. If the clients are on that cluster already, the waiting requests continue. Otherwise
-// each connection gets a broker of that cluster once its outstanding responses are sent.
+// Open lets requests pass to the source or the destination, as side says. If the clients are on that cluster already, the waiting requests
+// continue. Otherwise each connection gets a broker of that cluster once its outstanding responses are sent.
 //
 // A connection closes instead if its SASL login is valid on only one cluster, or if it uses API versions that the new cluster doesn't
 // support. Its client then sends the waiting requests again (W9).
@@ -167,7 +168,7 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 		to.topology.requestRefresh()
 		f.p.log.Info("the front is open", "mirror", f.mirror, "shows", f.p.nameOf(side), "epochs_raised_by", raise)
 	} else if was.level == levelOpen {
-		// The front is open to that side already. Only new transactions may still be waiting (HoldTransactions).
+		// The front already passes requests to that cluster. Only new transactions may still be waiting (HoldTransactions).
 		if was.txnPause != nil {
 			f.setRouting(&routing{route: to, level: levelOpen})
 		}
@@ -180,8 +181,8 @@ func (f *Front) Open(side epoch.Side, raise int32) {
 	f.setRouting(&routing{route: to, level: levelOpen})
 }
 
-// newRoute creates the route to a side, and chooses its handler. The source needs no handler until its clients have been on the other
-// cluster.
+// newRoute creates the route to the source or the destination, and chooses the handler that translates its requests and responses. The
+// source needs no handler unless the clients have been on the destination before.
 func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 	r := &route{cluster: f.clusterOn(side), policy: f.policies[side], handler: f.p.destination.handler, epochRaise: raise}
 	if moving {
@@ -190,8 +191,8 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 
 	at := f.ledgerOf(side)
 	as := side
-	book := at.book(f.mirror)
-	noted := side
+	store := at.txnStore(f.mirror)
+	snapshotSide := side
 	switch {
 	case f.sourceLedger != nil:
 		r.handler = at.handlers
@@ -201,7 +202,7 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 			r.handler = switched.NewReturnHandler(raise, moving, r.cluster).WithEnds(returnnote.Get(at.view, f.mirror))
 			r.through = &route{cluster: r.cluster, handler: at.handlers}
 		}
-		book, noted = txnnote.FindSnapshot(book, f.ledgerOf(side.Other()).book(f.mirror))
+		store, snapshotSide = txnnote.FindSnapshot(store, f.ledgerOf(side.Other()).txnStore(f.mirror))
 	case side == epoch.SideSource:
 		r.handler = noHandler{}
 		if moving || raise > 0 {
@@ -211,23 +212,24 @@ func (f *Front) newRoute(side epoch.Side, raise int32, moving bool) *route {
 
 	// After a switch, transactional producers reach a coordinator that has no state for them (W5).
 	inner, ok := r.handler.(switched.Handler)
-	stay := f.movedProducers(book, noted, moving)
-	inits := f.newInitRecorder(side, stay)
-	f.storeMove(side, stay)
-	if stay != nil {
-		if len(stay.IDs) > 0 || stay.RemoteUnknown {
+	snapshot := f.movedProducers(store, snapshotSide, moving)
+	inits := f.newInitRecorder(side, snapshot)
+	f.storeMove(side, snapshot)
+	if snapshot != nil {
+		if len(snapshot.IDs) > 0 || snapshot.RemoteUnknown {
 			if !ok {
 				inner = switched.NewReturnHandler(raise, moving, r.cluster)
 			}
-			carried := switched.NewProducerAdopter(inner, f.coordinators(side), book, stay)
-			carried.OnAdoption = func(t txnnote.ProducerInit) { inits.store(t) }
+			adopter := switched.NewProducerAdopter(inner, f.coordinators(side), store, snapshot)
+			adopter.OnAdoption = func(t txnnote.ProducerInit) { inits.store(t) }
 			if as == epoch.SideDestination && at.handlers != nil {
-				carried.TxnHistory = at.handlers.TxnHistory
+				adopter.TxnHistory = at.handlers.TxnHistory
 			}
-			r.handler = carried
+			r.handler = adopter
 		}
 	} else if ok && moving && f.otherTxnIDs != nil {
-		// The ledger has no note about this switch's producers, so each transactional producer aborts once, and then continues.
+		// The ledger has no entry about the producers of this switch. So each transactional producer must abort one transaction, and can
+		// then continue.
 		var behind *switched.TxnIDSnapshot
 		if !f.dropped {
 			behind = switched.StartTxnIDSnapshot(f.coordinators(side.Other()))
@@ -251,29 +253,29 @@ func (f *Front) UseLedger(w *ledger.Writer) {
 	f.writer = w
 }
 
-// movedProducers returns the ledger note that lists the transactional ids that a switch has moved to a side, or nil. Their producers need
-// the note to continue without an error. moving says that the clients are moving to that side right now. Earlier releases of Lockstep don't
-// store the note.
-func (f *Front) movedProducers(book txnnote.Store, side epoch.Side, moving bool) *txnnote.Snapshot {
-	if book.View == nil || book.Writer == nil {
+// movedProducers returns the ledger entry with the transactional ids that a switch has moved to the given cluster, or nil. With this entry,
+// the front can let their producers continue without an error. moving says that the clients are moving to that cluster right now. Earlier
+// releases of Lockstep don't store the entry.
+func (f *Front) movedProducers(store txnnote.Store, side epoch.Side, moving bool) *txnnote.Snapshot {
+	if store.View == nil || store.Writer == nil {
 		return nil
 	}
-	stay, err := book.Snapshot(side)
+	snapshot, err := store.Snapshot(side)
 	if err != nil {
 		f.p.log.Error("transactional producers that have come with a switch get an error: restart them", "mirror", f.mirror, "err", err)
 	}
 
-	now := book.View.ClientLocation(book.Mirror)
-	if stay == nil || !moving {
-		return stay
+	now := store.View.ClientLocation(store.Mirror)
+	if snapshot == nil || !moving {
+		return snapshot
 	}
 	newestSucceeded := !now.Moving && !now.Aborted // The newest attempt of a switch has ended, and was not given up.
-	if newestSucceeded && stay.Attempt != now.Attempt {
-		// The newest attempt is the one that moves the clients here. A note from another attempt describes the producers as they were at
-		// another time.
+	if newestSucceeded && snapshot.Attempt != now.Attempt {
+		// The newest attempt is the one that moves the clients to this cluster. The ledger entry is from another attempt, so it is out of
+		// date.
 		return nil
 	}
-	return stay
+	return snapshot
 }
 
 func (f *Front) coordinators(side epoch.Side) switched.Coordinators {
@@ -291,7 +293,7 @@ func (f *Front) clusterOn(side epoch.Side) *cluster {
 	return f.p.destination.cluster
 }
 
-func (f *Front) showsDestination() bool {
+func (f *Front) routesToDestination() bool {
 	r := f.routing.Load().route
 	return r != nil && r.side == epoch.SideDestination
 }

@@ -35,8 +35,7 @@ func (s *session) canKeepConnection() bool {
 }
 
 // canLeaveBroker reports whether the session can give up its broker connection right now without the client losing anything. No frame may
-// be half transferred. The only open requests may be those to which the front can respond itself, such as a Fetch, which gets an empty
-// response.
+// be half transferred. The front must also be able to respond to each open request itself, as it can to a Fetch with an empty response.
 func (s *session) canLeaveBroker() bool {
 	switch {
 	case s.hasOpenWrites():
@@ -107,9 +106,9 @@ func (s *session) noRecordsBody(version int16) []byte {
 	return noFetchSession(version)
 }
 
-// noFetchSession returns the body of a Fetch response that ends a fetch session, with INVALID_FETCH_SESSION_EPOCH. franz-go would stop
-// using fetch sessions after a response without an error, and after FETCH_SESSION_ID_NOT_FOUND for a session's first request (source.fetch
-// in kgo/source.go).
+// noFetchSession returns the body of a Fetch response that ends a fetch session, with INVALID_FETCH_SESSION_EPOCH. Two other responses
+// would make franz-go stop using fetch sessions altogether: one without an error, and FETCH_SESSION_ID_NOT_FOUND for a session's first
+// request (source.fetch in kgo/source.go).
 func noFetchSession(version int16) []byte {
 	return emptyFetch(version, kerr.InvalidFetchSessionEpoch.Code)
 }

@@ -19,18 +19,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// recordingHandler wraps a front's request handler, and stores in the ledger which topics, records and ACLs the clients delete. Only a
-// deletion that was seen in this way is certain to be intended, and safe to repeat on the copy. The handler also has InitProducerId
-// requests recorded.
+// recordingHandler is a request handler that stores in the ledger which topics, records and ACLs a front's clients delete. Only such a
+// deletion is certain to be intended, and so is safe to repeat on the other cluster. The handler also has InitProducerId requests stored.
+// It wraps the handler that serves the requests.
 //
-// The client's response waits until the deletion is stored, and a switch waits for that response, so no switch misses a deletion. If the
-// deletion can't be stored, it counts as one that bypassed the front, and the copy is kept.
+// The client's response waits until the deletion is stored. A switch waits for that response, so no switch misses a deletion. If a deletion
+// can't be stored, it is treated as if it had bypassed the front, and the other cluster keeps its copy.
 type recordingHandler struct {
 	requestHandler
 	p      *Proxy
 	view   *ledger.View
 	writer *ledger.Writer
-	side   epoch.Side // the cluster's side in the mirror that writes this ledger
+	side   epoch.Side // whether this cluster is the source or the destination of the mirror that writes this ledger
 
 	inits *initRecorder // records which transactional ids producers initialise after a switch; may be nil
 }
@@ -81,9 +81,9 @@ func (w *recordingHandler) TopicsVersion() uint64 {
 	return 0
 }
 
-func (w *recordingHandler) EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit {
+func (w *recordingHandler) EditRequest(hdr protocol.RequestHeader, fromHandler bool, body ...[]byte) moved.Edit {
 	if inner, ok := w.requestHandler.(requestEditor); ok {
-		return inner.EditRequest(hdr, asked, body...)
+		return inner.EditRequest(hdr, fromHandler, body...)
 	}
 	return nil
 }
@@ -146,8 +146,8 @@ func (w *recordingHandler) clientTopicID(topic string, id ledger.ID) ledger.ID {
 	return id
 }
 
-// mayBeCopied reports whether the other cluster may have records of a topic. This ledger lists only the topics that are copied from the
-// source, so on the destination the result is always true.
+// mayBeCopied reports whether the other cluster may have records of a topic. For a client of the destination the result is always true,
+// because this ledger doesn't list the topics that are copied from the destination.
 func (w *recordingHandler) mayBeCopied(topic string) bool {
 	return w.side == epoch.SideDestination || w.view.HasTopic(topic)
 }
@@ -205,7 +205,7 @@ func (d *deletionExchange) store(notes []*ledger.Note, reply func()) {
 	}
 }
 
-// topicNotes returns a ledger note for each topic that the response reports as deleted. It includes topics that the ledger doesn't list as
+// topicNotes returns a ledger entry for each topic that the response reports as deleted. It includes topics that the ledger doesn't list as
 // mirrored, because the mirror may have found a new topic and be about to register it.
 func (d *deletionExchange) topicNotes(response []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteTopicsResponse{Version: d.hdr.Version}
@@ -225,9 +225,9 @@ func (d *deletionExchange) topicNotes(response []byte) (notes []*ledger.Note) {
 	return notes
 }
 
-// recordNotes returns a ledger note for each topic of which a client has deleted records. Without the note, the mirror could take a large
-// deletion for data loss on the source, and keep the records in the copy. To limit the writes to the ledger, recordNotes leaves out most
-// deletions of applications that delete records all the time.
+// recordNotes returns a ledger entry for each topic in which a client has deleted records. Without the entry, the mirror could take a large
+// deletion for data loss on the source, and keep the records in the copy. If an application deletes records all the time, most of its
+// deletions get no entry, to limit the writes to the ledger.
 func (d *deletionExchange) recordNotes(response []byte) (notes []*ledger.Note) {
 	resp := kmsg.DeleteRecordsResponse{Version: d.hdr.Version}
 	if resp.ReadFrom(response) != nil {
@@ -243,7 +243,8 @@ func (d *deletionExchange) recordNotes(response []byte) (notes []*ledger.Note) {
 		case lossnote.Transient(t.Topic):
 			// Kafka Streams deletes the records of a repartition topic all the time.
 		case time.Since(deletenote.RecordsDeletedAt(d.w.view, t.Topic)) < lossnote.Window/2:
-			// A ledger note is valid for lossnote.Window. The existing note about this topic stays valid for at least half of that time.
+			// The ledger already has a recent entry about a deletion in this topic. An entry is valid for lossnote.Window, and at least
+			// half of that time is left.
 		default:
 			notes = append(notes, deletenote.RecordsDeleteNote(t.Topic, time.Now()))
 		}

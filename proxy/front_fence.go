@@ -13,15 +13,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// fenceLevel says which requests a front lets pass: all, only those with which clients finish their work, or none that changes the cluster.
-// A switch raises the level, so that the source accepts no write that the copy would miss. The time in which requests wait is the switch's
-// fence.
+// fenceLevel says which requests a front lets pass: all of them, only those with which clients finish their work, or only harmless ones
+// such as Metadata. A switch raises the level to make requests wait, so that the source accepts no write that the copy would miss.
 type fenceLevel uint8
 
 const (
 	levelOpen    fenceLevel = iota
 	levelClosing            // clients may only finish their work, for example by committing offsets
-	levelShut               // no request passes that changes the cluster
+	levelShut               // only requests that change nothing may pass, such as Metadata and logins
 )
 
 // passes reports whether a front at this level lets a kind of request go on to the broker.
@@ -33,7 +32,7 @@ func (l fenceLevel) passes(k switched.RequestKind) bool {
 		// Logins, Metadata and the like pass at every level.
 		return true
 	case l == levelClosing:
-		// Clients may still commit or leave their group (Finishing) and ask for offsets (Asking), so that they can finish their work.
+		// Clients may still commit offsets, leave their group and query offsets, so that they can finish their work.
 		return k == switched.Finishing || k == switched.QueryingOffsets
 	}
 	return false
@@ -163,7 +162,8 @@ func (s *session) sendProbe() {
 	case s.x != nil:
 		// The proxy is handling a request itself. A later call sends the probe, if it is still needed.
 	case s.awaitsLogin():
-		// The proxy is logging in at the broker for this client, and the first response of that login serves as the probe's response.
+		// The proxy is logging in at the broker for this client. The first response of that login also shows that the records were
+		// appended, so no probe is needed.
 	default:
 		frame := protocol.AppendRequestHeader(make([]byte, protocol.FrameSizeLen, 32),
 			protocol.KeyApiVersions, 0, 0, []byte(clientid.Fence))
@@ -184,7 +184,7 @@ func (s *session) abandonedMidRequest() bool {
 		// Earlier requests still await their responses, which the client must get first.
 		return false
 	}
-	// While bytes of the client wait in the proxy, the silence may not be the client's fault.
+	// If the proxy still buffers bytes of the client, the proxy or the broker may be the cause of the silence.
 	return len(s.pending) == 0 && s.upstream.Buffered() == 0
 }
 
@@ -219,7 +219,8 @@ func (s *session) hasOpenWrites() bool {
 	return false
 }
 
-// countOpen counts the client's requests that have no response yet, and for whose kind counts returns true.
+// countOpen counts the client's requests that have no response yet. It includes only the kinds of request for which the function counts
+// returns true.
 func (s *session) countOpen(counts func(switched.RequestKind) bool) (n int) {
 	for h := range s.openRequests {
 		if counts(switched.KindOf(h.key)) {
@@ -260,11 +261,12 @@ func (s *session) waitsAtFront(b []byte) bool {
 func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 	switch {
 	case g.route != s.route:
-		// The front has a new route, as after a switch, and this connection has not moved yet. The request would reach the old broker.
+		// The front has changed its target, as after a switch, and this connection has not moved yet. The request would reach the old
+		// broker.
 		return true
 	case s.frontState.settle.paused:
-		// Front.Settle waits for this connection's open writes, and has not yet marked which writes those are. A further request could keep
-		// Settle from marking them.
+		// Front.Settle is about to mark this connection's open writes, in order to wait for them. It can do so only between two requests,
+		// so the next request must wait.
 		return true
 	case g.level != levelOpen && !g.level.admits(b) && !s.heartbeatOverdue():
 		// A switch makes this kind of request wait. The exception is a ConsumerGroupHeartbeat that has waited too long, because the
@@ -274,8 +276,8 @@ func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 		// A switch waits for the open transactions to end, and this request may begin a new one (W18).
 		return true
 	case s.awaitsSeats(b):
-		// The request may come from a group member that has moved to its seat. The proxy has not yet read the seat's member id from the
-		// ledger. With its old id, the member would be evicted.
+		// The request may come from a group member that has moved to its seat. The proxy must first read the seat's member id from the
+		// ledger. With its old member id, the member would be evicted.
 		return true
 	case s.awaitsWorkers(b):
 		// A Kafka Connect worker's SyncGroup waits for the other workers. If the worker formed the group alone, it would start all tasks a
@@ -286,8 +288,8 @@ func (s *session) mustWaitAtFront(g *routing, b []byte) bool {
 }
 
 // admits reports whether the frame at the start of b may pass at this level. A Fetch waits, so that consumers read no more than they can
-// commit. But a Fetch passes if it would delay a commit or a heartbeat behind it. admits then changes the Fetch, so that the broker doesn't
-// wait for records.
+// commit. But a Fetch passes if it would delay a commit or a heartbeat behind it. admits then clears the Fetch's maximum wait, so that the
+// broker responds at once.
 func (l fenceLevel) admits(b []byte) bool {
 	kind, size, ok := peekKind(b)
 	switch {

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// frontState is the part of a client connection's state that only a front needs. It says whether the next request waits for a switch, what
-// the client has sent so far, and how far the move to the other cluster has got.
+// frontState is the part of a client connection's state that only a front needs. It says whether the next request waits for a switch, and
+// which kinds of request the client has sent. It also holds the progress of the connection's move to the other cluster.
 type frontState struct {
 	waiting        bool            // the client's next request waits until the front lets it pass
 	requests       int64           // the number of the client's requests other than ApiVersions
@@ -34,8 +34,8 @@ type frontState struct {
 	workersTimer   bool // the timer of awaitsWorkers runs
 	sessionless    bool // the client's last Fetch used no fetch session
 	produces       bool
-	// sentHeartbeat says that the client has sent a Heartbeat of the classic group protocol. sentOther says that it has sent more than a
-	// group membership and a login need.
+	// sentHeartbeat is set if the client has sent a Heartbeat of the classic group protocol. sentOther is set if the client has sent any
+	// request other than ApiVersions, SASL, JoinGroup, SyncGroup and Heartbeat.
 	sentHeartbeat, sentOther bool
 	// newcomerTimer says that the timer for newcomerWait runs, and newcomerWaited that it has fired. nextRoute sets both.
 	newcomerTimer, newcomerWaited bool
@@ -75,8 +75,8 @@ func (v *frontState) trackRequest(key int16, start []byte) {
 }
 
 const (
-	// movePace is the time that each open connection adds to the period over which a front spreads the moves of its connections. The
-	// spreading keeps the connections from flooding the brokers (W9).
+	// movePace is the time per open connection over which a front spreads the moves of its connections to the other cluster. Moving them
+	// all at once would flood the brokers (W9).
 	movePace   = 50 * time.Microsecond
 	moveSpread = 500 * time.Millisecond
 	// moveWait is how long a connection's move waits for the responses to requests that change nothing.
@@ -87,20 +87,21 @@ const (
 	// newcomerWait is how long a new connection waits for the end of a switch before it gets a broker of the cluster that the clients are
 	// leaving.
 	newcomerWait = 500 * time.Millisecond
-	// memberLag delays the close of a connection that only keeps a group membership alive, as a Kafka Connect worker's does. Meanwhile the
-	// worker logs in again on its other connection, and so finds its new coordinator at once (W19).
+	// memberLag is how much later a front closes a connection that only keeps a group membership alive, as a Kafka Connect worker's does.
+	// During the delay, the worker logs in again on its other connection. So it can find its new coordinator at once (W19).
 	memberLag = 3 * time.Second
-	// lastCloseLag delays the close of a consumer's last connection (closesLast). It is longer than moveWait, plus the 100 ms in which
-	// Java's consumer notices a closed connection, plus its reconnect.backoff.ms.
+	// lastCloseLag is how much later a front closes a consumer's last connection (closesLast), so that the consumer can first reconnect to
+	// the other brokers. It exceeds the sum of three times: moveWait, the 100 ms in which Java's consumer notices a closed connection, and
+	// that consumer's reconnect.backoff.ms.
 	lastCloseLag = 400 * time.Millisecond
 )
 
-// nextRoute returns the route to the cluster on which the session is to get a broker. It returns nil while a switch makes the front's
-// requests wait.
+// nextRoute chooses the cluster to which the session is to connect, and returns the route to it. It returns nil while a switch makes the
+// front's requests wait.
 //
-// A new client then waits before its first response, so that it gets the API versions of the cluster that will serve it, and logs in there.
-// But the client may be looking for its coordinator, and a Kafka Connect worker gives up its connectors if that takes 3 s (W19). So after
-// newcomerWait, the client gets a broker of the cluster that the clients are leaving.
+// A new client then gets no response until the switch ends. So it gets the API versions of the cluster that will serve it, and logs in at
+// that cluster. But the client may be looking for its coordinator, and a Kafka Connect worker gives up its connectors if that takes 3 s
+// (W19). So after newcomerWait, the client gets a broker of the cluster that the clients are leaving.
 func (s *session) nextRoute() *route {
 	f := s.front
 	if in := s.listener.inProcess; in != nil {
@@ -138,8 +139,8 @@ func (s *session) outdated(r *route) bool {
 	return f != nil && f.routing.Load().route != r
 }
 
-// frontChanged makes the session follow its front, after the front has begun or ceased to make requests wait, or has turned to another
-// cluster.
+// frontChanged updates the session after its front's state has changed. The front may have begun or ceased to make requests wait, or may
+// now send its clients to the other cluster.
 func (s *session) frontChanged() {
 	s.enter()
 	defer s.leave()
@@ -148,9 +149,10 @@ func (s *session) frontChanged() {
 		// The client has given up waiting, and may have sent these requests elsewhere by now. Passing them on could apply them twice.
 		s.close(ReasonClientEOF, nil)
 	case s.route == nil || !s.outdated(s.route):
-		// The session has no route yet, or is on the right route. The deferred s.leave passes on the requests that no longer have to wait.
+		// The session has no cluster yet, or is on the front's current one. The deferred s.leave passes on the requests that no longer have
+		// to wait.
 	case s.dialing != nil:
-		// The dial uses the front's former route, so it is cancelled. The session dials again after dialled has run.
+		// The running dial leads to the front's former target, so it is cancelled. The session dials again after dialled has run.
 		s.dialing()
 	case s.upstream != nil && !s.frontState.leaving:
 		// Each connection moves at a random moment, so that the connections don't flood the brokers all at once (W9).
@@ -167,7 +169,8 @@ func (s *session) frontChanged() {
 	}
 }
 
-// hasDelayedRequests reports whether a request of the client waits at the front, or was waiting for the broker when the front moved.
+// hasDelayedRequests reports whether the proxy has kept a request of the client back. Either the request waits at the front, or it was
+// waiting for the broker when the front changed clusters.
 func (s *session) hasDelayedRequests() bool {
 	if s.frontState.waiting {
 		return true
@@ -180,8 +183,8 @@ func (s *session) hasDelayedRequests() bool {
 	return mayWaitForBroker && s.outdated(s.route)
 }
 
-// closesLast reports whether this connection must close later than the client's others, when the client may dial the other brokers again.
-// The move then looks like a rolling restart. From 4.0 on, the Java client forgets its metadata if it has just lost all brokers, and a
+// closesLast reports whether this connection must close later than the client's other connections. The client can then reconnect to the
+// other brokers first, as in a rolling restart. From 4.0 on, the Java client forgets its metadata if it loses all brokers at once. A
 // group's leader then begins a rebalance (W42).
 func (s *session) closesLast() bool {
 	brokers := s.route.topology.snap.Load().brokers
@@ -203,8 +206,8 @@ func (s *session) closesLast() bool {
 	return s.frontState.wantedBroker == slices.Max(slices.Collect(maps.Keys(brokers)))
 }
 
-// move moves the session to its front's current route, as soon as the outstanding responses are sent. If the client's connection can't stay
-// open, move closes it.
+// move moves the session to the cluster that its front now uses, as soon as the outstanding responses are sent. If the client's connection
+// can't stay open, move closes it.
 func (s *session) move() {
 	if s.closed {
 		return
@@ -261,8 +264,8 @@ func (s *session) closeMoved() {
 	s.close(ReasonSwitched, nil)
 }
 
-// warnOfAcks0 logs a warning, once for each route, if a Produce with acks=0 is waiting when the session moves. Its records may be lost even
-// if the connection stays open, because the new broker may not lead their partitions.
+// warnOfAcks0 logs a warning if a Produce with acks=0 is waiting when the session moves. Its records may be lost even if the connection
+// stays open, because the new broker may not lead their partitions. Only the first such session of each move logs the warning.
 func (s *session) warnOfAcks0() {
 	if s.hasWaitingAcks0() && s.route.warnedAcks0.CompareAndSwap(false, true) {
 		s.log.Warn("records that this client, and perhaps others, sent with acks=0 during the switch may be lost: use acks=1 or acks=all",
@@ -310,9 +313,9 @@ func (s *session) leaveFront() {
 
 	// A switch must wait for this broker connection. Otherwise a write could land after the switch has read the log's end (W7).
 	l.orphans[up] = f
-	// If the proxy resets the connection, it never learns when the broker has handled the recent writes. The connection then counts as
-	// writing until the time done.
-	left, bounded := s.grace()
+	// If the proxy resets the broker connection, it can't learn when the broker has handled the recent writes. A switch then waits until
+	// the time in done instead.
+	left, bounded := s.timeToDeliver()
 	reset := time.Now().Add(left)
 	done := s.lastActive.Add(staleAfter)
 	if left > 0 {
@@ -328,8 +331,8 @@ func (s *session) leaveFront() {
 }
 
 // lacksBroker reports whether cluster c has no broker with this id. The session then connects to any broker of c, whose NOT_LEADER and
-// NOT_COORDINATOR errors direct the client to the right brokers. This is needed because some clients know only the brokers of the cluster
-// that they have left, and never go back to their bootstrap address (W10).
+// NOT_COORDINATOR errors direct the client to the right brokers. This is needed because some clients never go back to their bootstrap
+// address. They know only the broker ids of the cluster that they have left (W10).
 func (f *Front) lacksBroker(ctx context.Context, c *cluster, id int32) bool {
 	if _, ok := c.topology.knownAddress(id); ok || id == bootstrap {
 		return false
@@ -342,8 +345,8 @@ func (f *Front) lacksBroker(ctx context.Context, c *cluster, id int32) bool {
 	return err != nil
 }
 
-// drainWhenBrokerExists is for a session that is connected to a substitute for the missing broker id. It drains the session once that
-// broker exists.
+// drainWhenBrokerExists closes the session gracefully once broker id exists. It is for a session that was connected to another broker,
+// because the cluster had no broker with that id.
 func (s *session) drainWhenBrokerExists(id int32) {
 	r := s.route
 	t := s.route.topology

@@ -9,8 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// clusterLedger holds the reader and the writer of one cluster's ledger, and the request handlers for that cluster's mirrored topics. If a
-// front's source has a ledger too, the front treats both clusters as destinations, and neither cluster needs the other's ledger.
+// clusterLedger bundles what the proxy needs to serve one cluster's mirrored topics: the reader and the writer of that cluster's ledger,
+// and the request handlers. If a front's source has a ledger too, the front has a clusterLedger for each cluster. It can then serve either
+// cluster without the other cluster's ledger.
 type clusterLedger struct {
 	view     *ledger.View
 	writer   *ledger.Writer
@@ -41,6 +42,6 @@ func (f *Front) DrainSource(ctx context.Context) error {
 	return f.sourceLedger.handlers.DrainWrites(ctx)
 }
 
-func (t clusterLedger) book(mirror string) txnnote.Store {
+func (t clusterLedger) txnStore(mirror string) txnnote.Store {
 	return txnnote.Store{View: t.view, Writer: t.writer, Mirror: mirror}
 }

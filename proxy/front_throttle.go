@@ -22,9 +22,10 @@ const (
 	// throttleMemory is how long after a throttle a client's requests are passed on one by one. A client that stays at its quota is
 	// throttled again within that time. Any other client can soon pipeline its requests again.
 	throttleMemory = 2 * time.Second
-	// longestThrottle is the longest plausible throttle time. A larger value is taken for the end of a garbled response.
+	// longestThrottle is the longest plausible throttle time. A larger value means that the response is garbled, and is ignored.
 	longestThrottle = 24 * time.Hour
-	// holdupAfter is the expected wait for a throttled client's writes at or above which a switch should not begin.
+	// holdupAfter is the threshold at which a throttled client is reported as delaying a switch. A switch should not begin if it would have
+	// to wait this long for the client's writes.
 	holdupAfter = time.Second
 )
 
@@ -73,7 +74,8 @@ func (s *session) onProduceResponse(version int16, body []byte) {
 		return
 	}
 	if w := &s.frontState.usage; (w.missed || w.unconfirmed != nil) && !s.hasOpenWrites() {
-		// The broker has handled all writes. So a switch no longer has to wait for writes whose topics were unknown, or not yet authorised.
+		// The broker has handled all writes. So forget that some writes had unknown topics or were not yet authorised, because a switch no
+		// longer has to wait for them.
 		w.missed = false
 		w.unconfirmed = nil
 	}
@@ -117,7 +119,7 @@ func (s *session) waitsForThrottle() bool {
 		// The broker has a part of this request already, so keeping the rest back would only make a switch wait longer.
 		return false
 	case s.inflight.len() > 0:
-		// A request is still open, and its response may begin another throttle. So requests are passed on one by one.
+		// A request is still open, and its response may begin another throttle. So the next request waits for that response.
 		return true
 	}
 	// The broker reads nothing until the throttle time is over.
@@ -186,7 +188,7 @@ func (s *session) holdup(g *routing) string {
 	}
 	switch {
 	case s.throttled() && writes > 0 && time.Until(t.until)+time.Duration(writes-1)*t.last >= holdupAfter:
-		// The running throttle, plus one more for each further write, would delay a switch for too long.
+		// A switch would have to wait too long: for the rest of the running throttle, and for one more throttle after each further write.
 	case g.level == levelOpen || time.Since(s.lastActive) < fenceStall:
 		// No switch is waiting, or the connection has lately made progress.
 		return ""

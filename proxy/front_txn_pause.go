@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// txnPause is a period at the start of a switch in which a front makes requests wait that would begin a transaction, so that the open
-// transactions can end.
+// txnPause is the period at the start of a switch in which a front lets no new transaction begin, so that the open transactions can end.
+// Requests that would begin a transaction wait.
 type txnPause struct {
 	checker *switched.TxnPause
 	ctx     context.Context // is cancelled when the pause ends
@@ -26,9 +26,9 @@ type txnPauseState struct {
 	cleared int64 // the last request that is known to belong to an open transaction
 }
 
-// HoldTransactions makes requests that would begin a transaction wait until the next Open. Open transactions continue to their end (W18).
-// HoldTransactions returns when the brokers have responded to such requests that passed before the call, or when ctx ends. It does nothing
-// unless the front is open.
+// HoldTransactions makes all requests wait that would begin a transaction, until the next Open. Open transactions continue to their end
+// (W18). Some such requests may have passed just before the call. HoldTransactions returns when the brokers have responded to them, or when
+// ctx ends. It does nothing unless the front is open.
 func (f *Front) HoldTransactions(ctx context.Context) {
 	f.mu.Lock()
 	g := f.routing.Load()
@@ -125,7 +125,8 @@ func (s *session) wouldBeginTxn(h *txnPause, b []byte) bool {
 // allowTxnRequest lets the request with the given number pass during the pause h, because it belongs to an open transaction.
 func (s *session) allowTxnRequest(h *txnPause, number int64) {
 	if !s.closed && s.frontState.txnPause.pause == h {
-		// unblockHeartbeat may have responded to this request already, and a later request may have been allowed since.
+		// The number must not decrease. unblockHeartbeat may have responded to this request already, and a later request may have been
+		// allowed since.
 		s.frontState.txnPause.cleared = max(s.frontState.txnPause.cleared, number)
 		s.frontChanged()
 	}

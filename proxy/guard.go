@@ -25,9 +25,9 @@ func (x *exchange) Admit(body []byte, edit moved.Edit) {
 	}
 	if body != nil {
 		x.replace(body)
-		x.amend = edit.Then(x.amend)
+		x.responseEdit = edit.Then(x.responseEdit)
 	}
-	if x.s.route.handler.Intercepts(x.hdr) && x.s.concernsHandler(x) {
+	if x.s.route.handler.Intercepts(x.hdr) && x.s.needsHandler(x) {
 		x.s.route.handler.Handle(x)
 	} else {
 		x.Forward()
@@ -41,7 +41,7 @@ func (x *exchange) replace(body []byte) {
 	x.s.l.countFrameBytes(len(x.frame), len(x.frame))
 }
 
-// logRefusal logs that the guard has refused a request, because many responses have no field for the reason.
+// logRefusal logs why package guard has refused a request. The log is needed because many responses have no field for the reason.
 func (s *session) logRefusal(key int16, r guard.Refusal) {
 	if r.What == "" {
 		return
@@ -77,7 +77,7 @@ func (s *session) guardStreamed(b []byte) bool {
 	}
 	s.logRefusal(protocol.KeyProduce, what)
 	if s.inflight.len() == 0 || s.inflight.newestIsAcks0 {
-		// With acks=0 there is no response to edit, and the broker closes the connection instead.
+		// With acks=0 there is no response into which a refusal could be put. The broker closes the connection instead.
 		s.recordWrites(&r.produce, 0, false)
 		return true
 	}
@@ -108,12 +108,13 @@ func (s *session) guardBuffered(x *exchange) error {
 	}
 	what, edit := p.End()
 	s.logRefusal(protocol.KeyProduce, what)
-	x.amend = edit.Then(s.recordWrites(p, x.hdr.Version, head.acks != 0))
+	x.responseEdit = edit.Then(s.recordWrites(p, x.hdr.Version, head.acks != 0))
 	return nil
 }
 
-// listOwnTopics fetches the ids of Lockstep's own topics, because a client may have got such an id from another instance. It requests all
-// topics, for two reasons: the names of the spool topics are not known, and brokers log each requested name that the user may not describe.
+// listOwnTopics fetches the ids of Lockstep's own topics. The proxy must recognise these ids in requests, even if the client has got them
+// through another instance. listOwnTopics requests all topics, for two reasons. The names of the spool topics are not known, and brokers
+// log each requested name that the user may not describe.
 func (t *topology) listOwnTopics(ctx context.Context) {
 	_, newest, _ := t.snap.Load().common.get(protocol.KeyProduce)
 	if newest < guard.ProduceByIDVersion || time.Since(t.listed) < t.interval {

@@ -6,9 +6,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// requestHandler decides which client requests the proxy must handle itself instead of streaming them to the broker, and handles those. Its
-// methods run on event loops, concurrently for different connections. They must not block, and may share only state that is safe for
-// concurrent use.
+// requestHandler is the interface to the code that translates a cluster's requests and responses, for example the offsets of mirrored
+// topics. It selects the requests that must not stream to the broker unchanged, and serves them. Its methods run on event loops,
+// concurrently for different connections. They must not block, and may share only state that is safe for concurrent use.
 type requestHandler interface {
 	// Intercepts reports whether a request must be buffered for Handle. Only the key, the version and the correlation id of
 	// hdr are set.
@@ -21,14 +21,15 @@ type requestHandler interface {
 }
 
 // framePeeker is an optional interface of a requestHandler, with which the handler can decline a request after seeing its content. If
-// Concerns returns false, the request is forwarded without waiting for earlier responses, so requests for ordinary topics stay pipelined.
+// NeedsHandler returns false, the request is forwarded without waiting for earlier responses. So requests for ordinary topics stay
+// pipelined.
 type framePeeker interface {
 	NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
 }
 
 // topicsVersioner is an optional interface of a requestHandler. It returns a number that changes whenever the set of mirrored topics
-// changes. If the number changes while a forwarded Fetch waits at the broker, the proxy buffers the response, and the handler refuses it if
-// it contains a mirrored topic (M3).
+// changes. The proxy uses the number to detect such a change while a forwarded Fetch waits at the broker. It then buffers the response, so
+// that the handler can refuse a response that contains a mirrored topic (M3).
 type topicsVersioner interface {
 	TopicsVersion() uint64
 }
@@ -36,12 +37,13 @@ type topicsVersioner interface {
 // requestEditor is an optional interface of a requestHandler, which edits a request just before it goes to the broker. Handlers work with
 // the topic ids that the client uses, and only this step replaces them with the brokers' ids.
 type requestEditor interface {
-	// EditRequest is called with a buffered request just before the broker gets it, and may change the request in place. asked says that a
-	// handler has created the request. The result is the edit to apply to the response.
-	EditRequest(hdr protocol.RequestHeader, asked bool, body ...[]byte) moved.Edit
+	// EditRequest is called with a buffered request just before the broker gets it, and may change the request in place. The argument asked
+	// is set if a handler has created the request. The result is the edit to apply to the response.
+	EditRequest(hdr protocol.RequestHeader, fromHandler bool, body ...[]byte) moved.Edit
 }
 
-// Sessions find the optional interfaces by type assertions, so this line makes the compiler check them.
+// This declaration makes the compiler check that virtual.Handlers implements the optional interfaces. Sessions find them only by type
+// assertions, which would fail silently.
 var _ interface {
 	framePeeker
 	topicsVersioner

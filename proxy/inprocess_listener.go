@@ -16,13 +16,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// inProcess holds the settings of a listener that has no port, and whose clients are in this process. A switch never makes the requests of
-// these clients wait. The clients get the brokers' own addresses in responses, because Kerberos and IAM sign those addresses.
+// inProcess holds the settings of a listener without a port, which serves clients within the Lockstep process, such as the mirror. A switch
+// never makes the requests of these clients wait. Responses give them the brokers' own addresses, because Kerberos and IAM logins sign
+// those addresses.
 type inProcess struct {
 	route  *route
 	ids    *sync.Map // broker ids, by the addresses that the listener's clients were given
 	level  priority.Level
-	client *swapClient // the client's swapped login, if the listener serves a second session (dialThrough)
+	client *swapClient // the user whose login is swapped, if this listener relays an outside client's connection (dialThrough)
 }
 
 func (in *inProcess) advertise(id int32, host string, port int32) (string, int32, bool) {
@@ -30,9 +31,9 @@ func (in *inProcess) advertise(id int32, host string, port int32) (string, int32
 	return host, port, true
 }
 
-// hasMemoryPriority reports whether the session copies partitions for which clients' responses are held. Such a session never waits for the
-// proxy's memory, because backlogs and those very clients may have taken the memory. Its use of memory is still bounded: it has one request
-// at a time, and the mirror limits the size of the response.
+// hasMemoryPriority reports whether the session's client is the mirror, copying partitions that zero loss protects. Other clients'
+// responses are held until that copy is made. So the session never waits for the proxy's memory, which backlogs or those same clients may
+// have used up. Its use of memory is still bounded: it has one request at a time, and the mirror limits the size of the response.
 func (s *session) hasMemoryPriority() bool {
 	return s.listener != nil && s.listener.inProcess != nil && s.listener.inProcess.level == priority.Protected
 }
@@ -88,8 +89,8 @@ func (p *Proxy) dialer(c *cluster, at clusterLedger, settings func(addr string) 
 	}
 }
 
-// dialThrough connects the session to a second session of this proxy instead of a broker. A front needs this to raise the leader epochs of
-// a cluster that has mirrored topics. That takes two handlers, and a session can have only one.
+// dialThrough connects the session to a second session of this proxy instead of a broker, so that each request passes two request handlers.
+// A session can have only one handler. A front needs two when it must both translate mirrored topics and raise the leader epochs.
 func (s *session) dialThrough(r *route, id int32) (eventloop.NetConn, error) {
 	p, l := s.p, s.listener
 	behind := &listener{Listener: l.Listener, p: p, inProcess: &inProcess{route: r, ids: &sync.Map{}}}
@@ -123,11 +124,11 @@ func (p *Proxy) admitInProcess(a acceptedConn) (net.Conn, error) {
 	return near, nil
 }
 
-// inProcessConn returns the client's end and the session's end of a new connection within this process. Lockstep's own clients get a pipe,
-// because everything that the mirror copies passes through it. A second session (dialThrough) gets a socket pair, which uses no memory
-// while it is idle. There may be a second session for each of thousands of clients.
+// inProcessConn returns the client's end and the session's end of a new connection within this process. Lockstep's own clients get an
+// in-memory pipe, because everything that the mirror copies passes through their connections. A connection between two sessions
+// (dialThrough) gets a socket pair, which uses no memory while it is idle. There may be thousands of those, one for each client.
 func (p *Proxy) inProcessConn(a *acceptedConn) (near, far net.Conn, err error) {
-	if a.upstream == nil { // the connection is for a second session
+	if a.upstream == nil { // the connection joins two sessions (dialThrough)
 		return p.socketPair()
 	}
 	near, far = pipe.New()

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// Listener configures one entry point for Kafka clients: a bootstrap address, and the addresses at which the clients reach the single
-// brokers through the proxy. Each broker has either its own port or its own host name (SNI).
+// Listener configures one entry point for Kafka clients: a bootstrap address, and the addresses at which the clients reach each broker
+// through the proxy. Each broker has either its own port or its own host name (SNI).
 type Listener struct {
 	Address        string // host:port for bootstrap
 	AdvertisedHost string // the host that clients get in responses; "" means the host of Address
@@ -34,10 +34,11 @@ type Listener struct {
 	// Identity returns the certificate that the proxy presents to the brokers of either cluster for a client whose own certificate was
 	// verified. It is called for each connection to a broker, and may block. An error closes the client's connection.
 	Identity func(client *x509.Certificate) (*tls.Certificate, error)
-	// At says at which of the brokers' listeners the clients enter each cluster, indexed by [epoch.Side].
+	// At says how this listener's clients connect to the brokers of each cluster. It is indexed by [epoch.Side].
 	At [2]BrokerListener
 
-	// Cutover names the mirror whose [Front] this listener is. If it is empty, the listener always passes its clients to the destination.
+	// Cutover makes the listener a front, and names the mirror whose clients it serves (see [Front]). If Cutover is empty, the listener
+	// always passes its clients to the destination.
 	Cutover string
 	// CloseAtSwitch makes [Front.Open] close even the connections that could stay open.
 	CloseAtSwitch bool
@@ -69,8 +70,8 @@ const (
 	noPortHost = "broker-%d-has-no-port-in-lockstep.invalid"
 )
 
-// bind opens all ports of a listener at once. So a port that is taken is an error at the start, and a client that connects before its
-// broker is known can wait for the broker.
+// bind opens all ports of a listener at once, even those of brokers that are not known yet. So a port that is taken causes an error at the
+// start. Also, a client that connects early can wait until its broker is known.
 func (p *Proxy) bind(cfg Listener) (_ *listener, err error) {
 	host, _, err := net.SplitHostPort(cfg.Address)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/eventloop"
 )
 
-// acceptedConn describes a client connection that has been accepted but has no session yet. It collects what the session will need, such as
-// the wanted broker and the client's address and certificate.
+// acceptedConn describes a client connection that has been accepted, but that no event loop serves yet. It collects what the proxy will
+// need to serve the connection, such as the wanted broker and the client's address and certificate.
 type acceptedConn struct {
 	listener *listener
 	brokerID int32             // the wanted broker, or bootstrap for any broker

@@ -10,12 +10,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// While a user has two passwords, the brokers know only one of them. So the proxy verifies that user's logins itself, even at a cluster
-// where logins normally pass through. A client names its user only after the SASL handshake. Until then, a new session is screened: its
-// normal processing is blocked, and screen passes its frames on one at a time. The login of any other user then continues unchanged.
+// During a password change a user has two passwords, but the brokers know only one of them. So the proxy verifies that user's logins
+// itself, even at a cluster where logins normally pass through. A client names its user only after the SASL handshake. Until then, each new
+// connection is screened: its normal processing is blocked, and the method screen passes its frames on one at a time. If the client names
+// any other user, its login continues unchanged.
 
-// beginScreening decides whether the session's login must be screened for a user with two passwords. It is called whenever the session gets
-// a broker.
+// beginScreening decides whether the proxy must read the start of the client's login, to see whether the user has two passwords. It is
+// called whenever the session gets a broker.
 func (s *session) beginScreening() {
 	w := s.swap
 	if w == nil || s.listener.inProcess != nil {
@@ -25,7 +26,7 @@ func (s *session) beginScreening() {
 	w.screening = unknown && !s.swaps() && s.p.users.Table().ChangesPasswords()
 }
 
-// screened reports whether the client's next frame must be handled by screen.
+// screened reports whether the client's next frame must go to the method screen, which checks whether the client's user has two passwords.
 func (s *session) screened() bool {
 	if s.swap == nil || !s.swap.screening {
 		// The listener swaps no logins, or this session has no login that the proxy might have to take over.
@@ -71,8 +72,8 @@ func (s *session) screen() bool {
 	return true
 }
 
-// forwardOpening passes an ApiVersions or a SaslHandshake on to the broker. The proxy's own SASL server also processes the handshake, as if
-// it had responded itself.
+// forwardOpening passes an ApiVersions or a SaslHandshake on to the broker. It also gives the handshake to the proxy's own SASL server, so
+// that the proxy can take the login over later.
 func (s *session) forwardOpening(key int16, size int) bool {
 	w := s.swap
 	frame := append([]byte{}, s.pending[protocol.FrameSizeLen:size]...)
@@ -85,7 +86,7 @@ func (s *session) forwardOpening(key int16, size int) bool {
 		return false
 	case n < size:
 		return s.endScreening()
-	case key == protocol.KeySaslHandshake && w.sasl.Handle(s.p.ctx, frame).Err != nil: // Take doesn't block for a handshake.
+	case key == protocol.KeySaslHandshake && w.sasl.Handle(s.p.ctx, frame).Err != nil: // Handle doesn't block for a handshake.
 		return s.endScreening()
 	}
 	return true
@@ -122,8 +123,8 @@ func (s *session) dropHalfLogin() {
 }
 
 // drainIfPasswordChanges closes a session gracefully if the brokers have verified its login, and its user has since got a second password.
-// The client would otherwise re-authenticate with a password that the brokers may no longer accept (KIP-368), and such a refusal is fatal
-// to the client. On the client's new connection, the proxy verifies the login itself.
+// Otherwise the client would re-authenticate (KIP-368) with a password that the brokers may no longer accept. Such a refusal is fatal to
+// the client. On the client's new connection, the proxy verifies the login itself.
 func (s *session) drainIfPasswordChanges() {
 	w := s.swap
 	h := s.frontState.sampler  // what the proxy has seen of the client's login

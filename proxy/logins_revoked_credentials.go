@@ -7,7 +7,8 @@ import (
 // A connection ends when the credential with which its client has logged in is removed. The connection takes no further request, and closes
 // gracefully when its open requests have their responses. So a client that has the new password gets no error and repeats no write.
 
-// watchUsers has all sessions check their user whenever the users file changes, because an idle session would not notice the change.
+// watchUsers makes all sessions check their user's credentials whenever the users file changes. Otherwise an idle session would not notice
+// the change.
 func (p *Proxy) watchUsers() {
 	for p.users != nil {
 		replaced := p.users.Table().Replaced()

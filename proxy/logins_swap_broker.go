@@ -14,21 +14,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// If the proxy swaps a login, it first verifies the client, and then logs in at the broker before it passes on the client's first request.
+// If the proxy swaps a login, it first verifies the client. It then logs in at the broker before it passes on the client's first request.
 // After a SASL session has expired, a broker closes the connection at any request, but still accepts a new login (KIP-368). So an idle
 // connection needs no timer to renew its login.
 //
-// During the login, the client's requests wait in session.pending. There they don't delay a switch, and can still move to the other
-// cluster. The exception is an exchange that outlasts the SASL session: its requests are queued in brokerLogin, which to all other code
-// looks like a slow network. A login in a second session (dialThrough) looks the same. If either wait delays a switch for long,
-// closeStuckLogin ends it.
+// During the login, the client's requests wait in session.pending. They don't delay a switch, and can still move to the other cluster. Two
+// kinds of request have already passed the front, and so do delay a switch, as a slow network would:
+//   - Requests that a handler sends when the login is due for renewal. They are queued in brokerLogin.
+//   - Requests that wait for the login in a second session between the client's session and the broker (dialThrough).
+//
+// If such a delay lasts long, closeStuckLogin ends it.
 
 // brokerLogin is the state of the SASL login that the proxy performs on a client's behalf, on one connection to a broker. It says when the
 // login must be renewed, and keeps the requests that wait for the login.
 type brokerLogin struct {
 	done bool
-	// From renewAt on, the client's next request waits for a new login. From renewBy on, every request to the broker waits, including those
-	// of a running exchange. Both are zero if the SASL session never expires.
+	// The login must be renewed before the SASL session expires. From renewAt on, a new request of the client waits for the renewal. From
+	// renewBy on, the requests that a handler sends wait too. Both are zero if the SASL session never expires.
 	renewAt, renewBy time.Time
 
 	running       context.CancelFunc // not nil while a goroutine logs in; nothing else may then be written to the broker
@@ -90,8 +92,8 @@ func (s *session) send(request [][]byte) {
 func (s *session) hasQueued() bool { return s.swap != nil && len(s.swap.broker.queued) > 0 }
 
 // logIn starts the login at the broker on the client's behalf. It does nothing until the proxy has verified the client. The login has no
-// time limit of its own: the requests for tokens and tickets have their own limits, and the broker may rightly be busy with an earlier
-// request, such as a JoinGroup.
+// time limit, because the broker may rightly be busy with an earlier request, such as a JoinGroup. The requests for OAuth tokens and
+// Kerberos tickets have their own limits.
 func (s *session) logIn() {
 	b := &s.swap.broker
 	u := s.swap.user.Load()
@@ -100,8 +102,8 @@ func (s *session) logIn() {
 		return
 	}
 	account := s.account(u)
-	// If the route leads through a second session, that session logs in. Only the second session has the broker's host, and knows when its
-	// own requests are due.
+	// If a second session of this proxy lies between this session and the broker (dialThrough), the second session logs in. Only that
+	// session knows the broker's host, and when it sends requests to the broker.
 	b.done = account.Mechanism() == "" || s.route.through != nil
 	if b.done {
 		return
@@ -168,9 +170,9 @@ func (s *session) onLoginResponse(body []byte) {
 	b.responses <- bytes.Clone(body)
 }
 
-// loginRefused reports whether the broker has refused the proxy's login, which is then about to close the session. A broker closes the
-// connection right after its refusal. If that close ended the session first, the refusal would appear in neither the log nor the verdict,
-// and would not delay further logins.
+// loginRefused reports whether the broker has refused the proxy's login. The failed login is then about to close the session. A broker
+// closes the connection right after its refusal, and that close must not end the session first. Otherwise the refusal would appear in
+// neither the log nor the verdict, and would not delay further logins.
 func (s *session) loginRefused() bool { return s.swap != nil && s.swap.broker.refused }
 
 func (s *session) finishLogin(life time.Duration) {
@@ -190,8 +192,8 @@ var errNoCredentials = errors.New("a switch can't wait any longer for this login
 // closeStuckLogin closes a session whose login at the broker delays a switch. It is called while the switch waits for the brokers to handle
 // all requests that have passed the front f.
 //
-// A login is stuck if it waits for something other than the broker, such as one user's token endpoint, which would otherwise delay all
-// clients. Closing is safe: the broker has responded to the login's handshake, so it has handled all earlier requests, and it will never
+// A login is stuck if it waits for something other than the broker, such as a token endpoint. One user's login would then delay all
+// clients. Closing is safe. The broker has responded to the login's handshake, so it has handled all earlier requests, and it will never
 // get the later ones.
 func (s *session) closeStuckLogin(f *Front) {
 	if !s.swaps() || s.swap.front.Load() != f {
@@ -199,12 +201,12 @@ func (s *session) closeStuckLogin(f *Front) {
 		return
 	}
 	if s.listener.inProcess == nil && !s.hasQueued() {
-		// No request that has passed the front is queued for the login, so the switch doesn't wait for this session. A second session,
-		// which lies between a client's session and the broker (dialThrough), is different. All its requests have already passed the front,
-		// so it delays the switch even with an empty queue.
+		// No request that has passed the front is queued for the login, so the switch doesn't wait for this session. An in-process session
+		// that relays a client's session (dialThrough) doesn't return here. All its requests have already passed the front, so it delays
+		// the switch even with an empty queue.
 		return
 	}
-	if heard := s.swap.broker.lastResponse; !heard.IsZero() && time.Since(heard) > fenceStall {
+	if last := s.swap.broker.lastResponse; !last.IsZero() && time.Since(last) > fenceStall {
 		s.close(ReasonBrokerLoginFailed, errNoCredentials)
 	}
 }

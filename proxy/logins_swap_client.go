@@ -27,17 +27,19 @@ type swapState struct {
 	table   *users.Table // the content of the users file against which the session was last checked
 	revoked error        // not nil if the client's credential is gone, and the session drains
 
-	sasl          saslserver.Server
-	verifying     context.CancelFunc // not nil while a goroutine uses the field sasl
-	passing       bool               // consume is passing on a frame that precedes the login
-	screening     bool               // the proxy has yet to learn whether the user has two passwords (logins_password_change.go)
-	cancelTimeout func()             // cancels the timer of startLoginTimeout
+	sasl      saslserver.Server
+	verifying context.CancelFunc // not nil while a goroutine uses the field sasl
+	// set while a frame is passed on to the broker before the login, so that consume doesn't block it
+	passing       bool
+	screening     bool   // the proxy has yet to learn whether the user has two passwords (logins_password_change.go)
+	cancelTimeout func() // cancels the timer of startLoginTimeout
 
 	broker brokerLogin
 }
 
-// swapClient holds the verified user and the front of a client whose login is swapped. It is safe to share between event loops, because a
-// front may put a second session between the client's session and the broker (dialThrough), and both sessions need this state.
+// swapClient holds the verified user and the front of a client whose login is swapped, so that the proxy can log in for that client. It is
+// safe to share between event loops. A front may relay the client's connection over a second connection within the process (dialThrough),
+// and both connections need this state.
 type swapClient struct {
 	user  atomic.Pointer[users.Client] // nil until the proxy has verified the client
 	front atomic.Pointer[Front]        // the front of the client's own session
@@ -76,7 +78,7 @@ func (s *session) unverified() bool {
 		// The proxy does not verify this client.
 		return false
 	case s.listener.inProcess != nil:
-		// This is a second session within this process, and the client's own session verifies the client.
+		// This session only relays another session's requests within the process (dialThrough). That other session verifies the client.
 		return false
 	case s.swap.user.Load() != nil:
 		// The proxy has verified the client.
@@ -223,8 +225,8 @@ func catchPanic(work func() error) (err error) {
 	return work()
 }
 
-// sampleLogin passes a frame of a swapped login to the session's sampler, which stores what the client needs from a cluster for the checks
-// before a switch. It returns the function that passes the response to the sampler.
+// sampleLogin passes a frame of a swapped login to the session's sampler, which collects what the client needs from a cluster. The checks
+// before a switch use those findings. sampleLogin returns a function that passes the response to the sampler too.
 func (s *session) sampleLogin(key int16, frame []byte) func(saslserver.Result) {
 	h := s.frontState.sampler
 	if h != nil && s.swap.sasl.Headerless() {

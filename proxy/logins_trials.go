@@ -23,7 +23,7 @@ import (
 // A front tries its clients' logins at the cluster that they are not using, so that the checks before a switch can report whether the
 // logins would work there. Such a test is a trial. Package trylogin has the rules, and this file has the part that needs a session.
 
-// newTrial describes a trial at the other cluster for n, which is a login or a part of a login of the session's client.
+// newTrial describes a test of the client's login at the other cluster. n is the login to test, or a part of it.
 func (h *needsSampler) newTrial(n needs.Need) trylogin.Trial {
 	s := h.s
 	other := h.side.Other()
@@ -54,8 +54,8 @@ func (h *needsSampler) triesLogins() bool {
 	return h.side == epoch.SideSource || h.s.front.sourceLedger != nil
 }
 
-// triesTokens reports whether the client's own SASL tokens are tried at the other cluster. If logins are swapped at either cluster, the
-// accounts in the users file are tried instead.
+// triesTokens reports whether the login is tested at the other cluster with the client's own SASL messages. If logins are swapped at either
+// cluster, the accounts in the users file are tested instead.
 func (h *needsSampler) triesTokens() bool { return h.triesLogins() && !h.s.listener.swapsAnywhere() }
 
 // secretStaysSafe reports whether TLS would protect the client's secret as well on its way to the other cluster as it does now.
@@ -82,7 +82,7 @@ func (h *needsSampler) OnLogin(token []byte) {
 	case token != nil:
 		trials.Repeat(h.newTrial(h.LoginNeed()), token)
 	case !h.triesTokens():
-		// No trial is needed: the clients will never return to the other cluster, or the listener swaps logins.
+		// The login needs no test at the other cluster: the clients will never return to that cluster, or the listener swaps logins.
 	case !h.Login.SCRAM() && !h.Login.Repeatable():
 		// Only logins with SCRAM, PLAIN or OAUTHBEARER can be tried.
 	case !h.secretStaysSafe():
@@ -92,8 +92,8 @@ func (h *needsSampler) OnLogin(token []byte) {
 	}
 }
 
-// tryWithoutSecret tries the part of a login that needs no secret, if such a trial is due. It tests whether the other cluster has the port,
-// and accepts the client's TLS certificate and SASL mechanism. h may be nil.
+// tryWithoutSecret tests the part of the client's login that needs no secret at the other cluster, if such a test is due. The test shows
+// whether that cluster has the port, and accepts the client's TLS certificate and SASL mechanism. h may be nil.
 func (h *needsSampler) tryWithoutSecret() {
 	if h == nil || !h.LoggedIn() || !h.triesLogins() {
 		return
@@ -121,12 +121,12 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 	// sides remembers each front's cluster. A switch often follows at once, and clients that have moved should not be disturbed on their
 	// new cluster.
 	var sides sync.Map
-	// stays reports whether a client is on the cluster on which this call first found its front's clients.
+	// stays reports whether a client is still on the cluster that its front used when this call first saw that front.
 	stays := func(h *needsSampler) bool {
 		first, _ := sides.LoadOrStore(h.s.front.mirror, h.side)
 		return first == h.side
 	}
-	// A client may not replace a closed connection that it doesn't need, so each round closes another connection.
+	// A client that no longer needs a closed connection doesn't reconnect, and so doesn't log in. So each round closes another connection.
 	const round = 4 * time.Second
 	for ; ctx.Err() == nil; backoff.Sleep(ctx, round) {
 		// Connections in use are closed first, because their clients reconnect soon. Connections with a group member's heartbeats come
@@ -160,7 +160,7 @@ func (p *Proxy) TryLogins(ctx context.Context, mirror string) {
 
 func (h *needsSampler) closeForTrial(pause time.Duration) {
 	s := h.s
-	h.tryWithoutSecret() // this trial needs no new connection from the client
+	h.tryWithoutSecret() // this part of the test needs no new login by the client
 	if !h.triesTokens() || !h.LoginNeed().Triable() || !s.p.trials.RequestDiversion(h.trialKey(h.LoginNeed()), *s.frontState.client, pause) {
 		return
 	}
@@ -221,7 +221,7 @@ func (h *needsSampler) mayDivert() bool {
 	s := h.s
 	switch {
 	case !h.triesTokens():
-		// No trial is needed: the clients will never return to the other cluster, or the listener swaps logins.
+		// The login needs no test at the other cluster: the clients will never return to that cluster, or the listener swaps logins.
 		return false
 	case !h.CanDivertLogin():
 		// Only a SCRAM login is diverted, and only from its first message on.
@@ -230,7 +230,7 @@ func (h *needsSampler) mayDivert() bool {
 		// A response from the broker is outstanding, and the other cluster's challenge must not overtake it.
 		return false
 	case !s.p.trials.ShouldDivert(h.trialKey(h.LoginNeed()), *s.frontState.client):
-		// No trial waits for a login of this client.
+		// No test at the other cluster is waiting for this client's login.
 		return false
 	}
 	// The client's secret must be as safe on its way to the other cluster as it is now.
@@ -244,7 +244,7 @@ func (d *divertedLogin) challengeFrame(token []byte) []byte {
 	return responseFrame(d.first, (&kmsg.SASLAuthenticateResponse{Version: d.first.version, SASLAuthBytes: token}).AppendTo(nil))
 }
 
-// forward hands the SASL token in a whole frame of the client to the trial at the other cluster.
+// forward takes the SASL token out of a frame of the client, and hands it to the goroutine that tests the login at the other cluster.
 func (d *divertedLogin) forward(head requestHead, frame []byte) error {
 	q := kmsg.SASLAuthenticateRequest{SASLAuthBytes: frame}
 	if !d.bare {

@@ -10,8 +10,8 @@ import (
 )
 
 // sessionCerts remembers the certificates and authorities of a connection's TLS handshakes with the client and the broker. The proxy uses
-// it to end the connection when the client's authority is no longer trusted, or the certificate for the brokers gets another subject. As at
-// a broker, the renewal or expiry of a certificate ends no connection.
+// it to end the connection in two cases: the client's authority is no longer trusted, or the proxy's certificate for the brokers gets
+// another subject. As at a broker, the renewal or expiry of a certificate ends no connection.
 type sessionCerts struct {
 	chain          []*x509.Certificate // the chain that the client has presented; nil unless it was verified
 	authorities    *x509.CertPool      // the authorities against which chain was last verified
@@ -50,7 +50,8 @@ func (s *session) presentedSubjects(to *cluster) string {
 // recheckCertificates ends the session if the client's authority is no longer trusted, or if the subject of broker_certificate has changed.
 // The session's periodic check calls it.
 func (s *session) recheckCertificates() {
-	if s.certs.untrusted != nil { // The open requests have had the time since the previous check to finish.
+	if s.certs.untrusted != nil {
+		// The previous check has begun to drain the session, and the open requests have had enough time to finish.
 		s.close(ReasonCertificateRemoved, s.certs.untrusted)
 		return
 	}
@@ -74,8 +75,8 @@ func (s *session) verifyAgain() {
 	}
 	chain, started := s.certs.chain, s.started
 	s.p.wg.Go(func() { // Verifying signatures takes too long for an event loop.
-		// The check at the session's start time accepts a certificate that has expired since. The check at the present time accepts an
-		// authority that was renewed since.
+		// The chain is verified for two points in time. The session's start lets a certificate pass that has expired since. The present
+		// time lets an authority pass that was renewed since.
 		if trusted(chain, now, started) || trusted(chain, now, time.Now()) {
 			return
 		}

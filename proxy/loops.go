@@ -18,14 +18,14 @@ type loopPool struct {
 	nextStart  atomic.Uint32
 }
 
-// loop is one event loop, together with the client sessions that it serves. A session's two sockets, timers and parsers are all used on one
-// loop, so they need no lock.
+// loop is one of the proxy's event loops, together with the client connections that it serves. A client's socket, its broker's socket and
+// their timers and parsers are all used on one loop, so they need no lock.
 type loop struct {
 	*eventloop.Loop
 	sessions     map[*session]struct{}
 	watches      map[*writeWatch]struct{}
 	orphans      map[eventloop.Conn]*Front // broker connections whose client has gone, and on which the broker may still handle writes
-	passed       [2]producedCounts         // the records that clients have produced, by side
+	produced     [2]producedCounts         // counts of the records that clients have produced, indexed by [epoch.Side]
 	frames       [][]byte                  // free frame buffers
 	large        sync.Pool                 // free frame buffers above maxKeptFrameCap, as *[]byte
 	grantedBytes atomic.Int64              // the loop's buffered bytes that are in frames for which the memory budget has granted room
@@ -35,12 +35,12 @@ type loop struct {
 }
 
 func newLoopPool(on network.Net, n int, log *slog.Logger) (*loopPool, error) {
-	gone := make(chan struct{}, 1)
-	events, err := eventloop.New(on, n, gone, log)
+	connClosed := make(chan struct{}, 1)
+	events, err := eventloop.New(on, n, connClosed, log)
 	if err != nil {
 		return nil, err
 	}
-	e := &loopPool{Engine: events, connClosed: gone}
+	e := &loopPool{Engine: events, connClosed: connClosed}
 	for _, l := range events.Loops() {
 		e.loops = append(e.loops, newLoop(l))
 	}
@@ -54,7 +54,7 @@ func newLoop(l *eventloop.Loop) *loop {
 		watches:  map[*writeWatch]struct{}{},
 		orphans:  map[eventloop.Conn]*Front{},
 		holding:  map[*session]struct{}{},
-		passed:   [2]producedCounts{newProducedCounts(), newProducedCounts()},
+		produced: [2]producedCounts{newProducedCounts(), newProducedCounts()},
 	}
 }
 

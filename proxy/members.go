@@ -15,7 +15,7 @@ import (
 // Every listener replaces the member ids of moved consumers with the ids of their seats, because clients outlive a mirror and its front.
 // The request still goes over the client's own connection, so the broker applies that client's ACLs.
 
-// Members returns the table of the group members that the proxy has seen on one side.
+// Members returns the table of the group members that the proxy has seen on the source or on the destination.
 func (f *Front) Members(side epoch.Side) *seats.MemberTable { return &f.clusterOn(side).members }
 
 // Issued implements [moved.Members]. It reports whether the member id is known on this cluster, from a response or as a seat.
@@ -23,8 +23,8 @@ func (c *cluster) Issued(group, member string) bool {
 	return c.members.Has(group, member) || c.seats.Seats(group).Seat(member) != nil
 }
 
-// Seated implements [moved.Members]. It reports whether the last switch has moved the group's members to seats on this cluster, so that no
-// members are left here from an earlier time. The attempts of a switch are numbered, and g.Number is the attempt that has created the
+// Seated implements [moved.Members]. It reports whether the last switch has moved the group's members to seats on this cluster. The cluster
+// then has no members left from an earlier time. Each attempt at a switch has a number, and g.Number is the attempt that has created the
 // group's seats.
 func (c *cluster) Seated(group string) bool {
 	g := c.seats.Group(group)
@@ -37,7 +37,8 @@ func (c *cluster) Seated(group string) bool {
 		// The newest attempt of a switch has made the seats.
 		return true
 	case g.Number + 1:
-		// One more attempt has followed. That attempt has moved no client if it is still under way, or has been given up.
+		// One more attempt has followed. The seats are still valid if that attempt has moved no client, because it is still under way or
+		// was given up.
 		return clients.Moving || clients.Aborted
 	}
 	return false
@@ -62,12 +63,12 @@ func (s *session) needsMember(h requestHead) bool {
 	return s.route.seats.HasGroups() || s.expectsEvicted()
 }
 
-// translateMember replaces the member id in a buffered request with the id of the member's seat. It also has the member's state in the
-// response stored in the cluster's table of members.
+// translateMember replaces the member id in a buffered request with the id of the member's seat. When the response arrives, the member's
+// state is stored in the cluster's table of members.
 func (s *session) translateMember(x *exchange) {
 	r, body := s.route, x.frame[x.hdr.HeaderLen:]
 	if s.heartbeatOverdue() {
-		x.amend = x.amend.Then(func([]byte) ([]byte, error) { return switched.NotCoordinatorResponse(x.hdr.Key, x.hdr.Version), nil })
+		x.responseEdit = x.responseEdit.Then(func([]byte) ([]byte, error) { return switched.NotCoordinatorResponse(x.hdr.Key, x.hdr.Version), nil })
 	}
 	s.frontState.heartbeatSince = time.Time{}
 	if x.hdr.Key == protocol.KeyStreamsGroupHeartbeat {
@@ -82,7 +83,7 @@ func (s *session) translateMember(x *exchange) {
 		x.replace(translated)
 	}
 	if q.NeedsResponse() {
-		x.amend = x.amend.Then(func(response []byte) ([]byte, error) {
+		x.responseEdit = x.responseEdit.Then(func(response []byte) ([]byte, error) {
 			response, member := q.TranslateResponse(response, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
 			if member != nil {
 				r.members.Note(*member, time.Now())
@@ -94,9 +95,9 @@ func (s *session) translateMember(x *exchange) {
 	s.protectEvicted(x, q, body)
 }
 
-// readSeats makes the group requests on a new route wait until the cluster's ledger has been read to its end. The seats are stored in
-// another ledger partition than the switch's decision, so they may be read later. A member whose request passed before its seat was read
-// would be evicted.
+// readSeats makes group requests wait after a front has opened to a cluster, until that cluster's ledger has been read to its end. The
+// seats and the switch's decision are in different partitions of the ledger, so the seats may be read later. A member would be evicted if
+// its request passed before its seat was read.
 func (p *Proxy) readSeats(r *route) {
 	r.seatsUnread.Store(true)
 	asked := time.Now()

@@ -15,8 +15,8 @@ import (
 // group.max.session.timeout.ms.
 const evictedFor = 30 * time.Minute
 
-// expectsEvicted reports whether a failover has lately brought clients to the session's cluster. The time also counts from the front's own
-// move, because a front whose network link is down moves its clients only when the link is back.
+// expectsEvicted reports whether a failover has lately brought clients to the session's cluster. "Lately" means within evictedFor of the
+// failover, or of the time when this front moved its clients. A front whose network link was down moves them only when the link is back.
 func (s *session) expectsEvicted() bool {
 	f, r := s.front, s.route
 	if f == nil {
@@ -38,7 +38,7 @@ func (s *session) protectEvicted(x *exchange, q *seats.Request, body []byte) {
 		return
 	}
 	// With group.protocol=consumer, a member has the same id on every cluster. So only a response since the clients' last move shows that
-	// the member has joined here.
+	// the member has joined on this cluster.
 	if r.members.HeardSince(q.Group, q.SeatID(), r.movedAt) {
 		return
 	}
@@ -49,7 +49,7 @@ func (s *session) protectEvicted(x *exchange, q *seats.Request, body []byte) {
 	if changed != nil {
 		x.replace(changed)
 	}
-	x.amend = x.amend.Then(func(response []byte) ([]byte, error) {
+	x.responseEdit = x.responseEdit.Then(func(response []byte) ([]byte, error) {
 		response, dropped := evicted.RewriteResponse(response)
 		if dropped {
 			s.countDroppedCommit(r, q.Group)
@@ -74,7 +74,7 @@ func (s *session) protectStreams(x *exchange, body []byte) {
 	}
 	heartbeat, joined := seats.ReadStreamsHeartbeat(&s.frontState.evicted, x.hdr.Version, body)
 	if joined {
-		x.amend = x.amend.Then(func(response []byte) ([]byte, error) { return heartbeat.RewriteResponse(response), nil })
+		x.responseEdit = x.responseEdit.Then(func(response []byte) ([]byte, error) { return heartbeat.RewriteResponse(response), nil })
 	}
 }
 

@@ -61,8 +61,8 @@ func (s *session) heartbeatOverdue() bool {
 	return !s.frontState.heartbeatSince.IsZero() && time.Since(s.frontState.heartbeatSince) >= heartbeatLimit
 }
 
-// unblockHeartbeat responds to the requests that wait for a switch in front of a heartbeat, so that the member stays in its group. It can
-// do that only for requests that have a response which means "try again".
+// unblockHeartbeat lets a heartbeat pass that is queued behind requests which wait for a switch, so that the member stays in its group. The
+// front responds to those requests itself. It can do that only if a request has a response that means "try again".
 func (s *session) unblockHeartbeat() {
 	s.enter()
 	defer s.leave()
@@ -117,22 +117,23 @@ const (
 	// workersSpread is how far apart in time Kafka Connect's workers may join their group after a move. One login may take a second longer
 	// than another, and a worker learns from a heartbeat up to 3 s later that it must join.
 	workersSpread = 4 * time.Second
-	// workersMaxWait is the time after a move from which no worker waits any more. A worker that arrives later has not come with the move.
+	// workersMaxWait is how long after a switch Kafka Connect's workers may be made to wait for one another. A worker that arrives later
+	// was not moved by the switch.
 	workersMaxWait = 20 * time.Second
 )
 
-// workersWaitLeft returns how long a Kafka Connect worker must still wait for the other workers. after is the time since the move. The
-// first worker's arrival sets the end of the wait, because many logins at once can delay all workers alike. That arrival counts as no
-// sooner than memberLag, when the workers' connections close.
+// workersWaitLeft returns how long a Kafka Connect worker must still wait for the other workers. after is the time since the clients moved.
+// The wait ends workersSpread after the first worker's arrival, because many logins at once can delay all workers alike. An arrival before
+// memberLag counts as one at memberLag, because the workers' connections close only then.
 func (r *route) workersWaitLeft(after time.Duration) time.Duration {
 	r.workersDeadline.CompareAndSwap(0, int64(min(max(after, memberLag)+workersSpread, workersMaxWait)))
 	return time.Duration(r.workersDeadline.Load()) - after
 }
 
 // awaitsWorkers reports whether the frame at the start of b is a Kafka Connect worker's SyncGroup that must wait for the other workers
-// (W19). The workers keep running their tasks while they join again, so a worker that formed the group alone would start all tasks a second
-// time. Delaying the SyncGroup is enough: an assignment takes effect only with the SyncGroup, which the broker refuses once another member
-// has joined.
+// (W19). The workers keep running their tasks while they join again. So a worker that formed the group alone would start all tasks a second
+// time. Delaying the SyncGroup is enough, because an assignment takes effect only with it. The broker refuses the SyncGroup once another
+// member has joined.
 func (s *session) awaitsWorkers(b []byte) bool {
 	if !beginsWith(b, protocol.KeySyncGroup) {
 		return false

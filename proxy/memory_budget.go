@@ -12,15 +12,17 @@ import (
 // memoryBudget limits the memory that the proxy uses to buffer requests and responses (limits.proxy_memory). The limit is divided into two
 // halves.
 //
-// The first half is for streamed bytes. When more than a high-water mark is buffered for a slow peer, the session stops reading from the
-// other side. The high-water mark is at most a quarter of the free memory. So ten slow readers get 4 MiB each, a thousand get 260 KiB each,
-// and some memory is always left. No connection waits for another here, because each may always buffer floorBytes.
+// The first half is for streamed bytes. When more than a high-water mark is buffered for a slow client or broker, the proxy stops reading
+// from the sender. The high-water mark is at most a quarter of the free memory. So ten slow readers get 4 MiB each, a thousand get 260 KiB
+// each, and some memory is always left. No connection waits for this half, because each may always buffer floorBytes.
 //
-// The second half is for whole frames: requests that the proxy handles itself and their responses, rewritten responses, and the parts of
-// these that a slow peer has not read yet. A session requests room for a large frame when the frame's size is known, and doesn't read the
-// socket until the room is granted. Room is granted in the order of the requests. A session that already has room skips the queue, because
-// it can free nothing until it gets the rest. A session that copies partitions protected by zero loss skips the queue too. If a session
-// keeps room for long outside an exchange while others wait, it is closed with ReasonMemory.
+// The second half is for requests and responses that are buffered whole, because the proxy handles or rewrites them. They count until a
+// slow reader has read them. A connection requests memory for a large frame when the frame's size is known, and isn't read until the memory
+// is granted. Memory is granted in the order of the requests, with two exceptions. A connection that already has memory skips the queue,
+// because it can free nothing until it gets the rest. So does a connection that copies partitions which zero loss protects.
+//
+// A connection that keeps memory for long while others wait is closed with ReasonMemory, unless the proxy itself is still handling its
+// request.
 type memoryBudget struct {
 	limit         func() int64
 	streamedBytes func() int64 // returns the buffered bytes that are not in whole frames
@@ -35,8 +37,8 @@ type memoryBudget struct {
 }
 
 const (
-	floorBytes      = 16 << 10 // may always be buffered for one peer
-	largeFrameBytes = 64 << 10 // smaller frames are buffered without a request for room
+	floorBytes      = 16 << 10 // may always be buffered for one client or broker
+	largeFrameBytes = 64 << 10 // smaller frames are buffered without reserving memory
 	memoryPatience  = 10 * time.Second
 )
 
@@ -58,7 +60,7 @@ func (b *memoryBudget) freeForStreams() int64 {
 	return min(limit/2, limit-granted) - max(0, b.streamedBytes()-b.inSockets.Load())
 }
 
-// highWater returns how many bytes may be buffered for one slow peer, up to most.
+// highWater returns how many bytes may be buffered for one slow client or broker. The result is no larger than the argument.
 func (b *memoryBudget) highWater(most int) int {
 	return max(min(most, int(b.freeForStreams()/4)), min(most, floorBytes))
 }
@@ -71,7 +73,7 @@ func (b *memoryBudget) readSize() int {
 	return eventloop.ReadBufferBytes
 }
 
-// fetchSize returns how many bytes to fetch from a broker now, up to most.
+// fetchSize returns how many bytes to fetch from a broker, given the free memory. The result is no larger than the argument.
 func (b *memoryBudget) fetchSize(most int32) int32 {
 	free := (b.limit()/2 - b.granted.Load()) / 8
 	return int32(min(int64(most), max(free, 4*largeFrameBytes)))
@@ -157,8 +159,8 @@ type reservation struct {
 	grantedSize int            // the size of a frame whose room is granted but whose buffering has not begun, or 0
 }
 
-// frameCost returns the memory that a frame can need. The frame exists twice while its buffer grows or while it is
-// queued for a slow peer.
+// frameCost returns the memory that a frame can need, which is twice its size. The frame exists twice while its buffer grows, and while it
+// is queued for a slow client or broker.
 func frameCost(size int) int64 { return 2 * int64(size) }
 
 // reserveFrame reserves memory for a frame, and reports whether the frame may be buffered now. If not, resume runs on the event loop once
@@ -223,8 +225,8 @@ func (s *session) checkStarvation(h *reservation, c *memoryRequest) {
 	s.l.AfterFunc(b.patience/8, func() { s.checkStarvation(h, c) })
 }
 
-// closeMemoryHogs closes a loop's connections that have kept the memory granted for whole frames for too long. Otherwise a few stalled
-// clients could starve all others. It closes the oldest first, until need bytes are free.
+// closeMemoryHogs closes those connections of a loop that have kept their reserved memory for too long. Otherwise a few stalled clients
+// could starve all others. It closes the oldest first, until need bytes are free.
 func (p *Proxy) closeMemoryHogs(l *loop, need int64) {
 	var old []*session
 	for s := range l.sessions {
@@ -252,9 +254,9 @@ func (s *session) reservedSince() time.Time {
 	return s.respMemory.since
 }
 
-// releaseUnusedRoom returns the reserved memory of bytes that have been sent to the budget. It runs after every event and before each
-// exchange, because a client that is never idle would otherwise keep all the memory that it ever had. An exchange keeps its memory until it
-// ends.
+// releaseUnusedRoom returns reserved memory to the budget once the buffered bytes have been sent. It runs after every event, and before the
+// proxy handles a request itself. Otherwise a client that is never idle would keep all the memory that it ever had. Nothing is returned
+// while the proxy is handling a request of this client.
 func (s *session) releaseUnusedRoom() {
 	room := s.reqMemory.room + s.respMemory.room
 	if room == 0 || s.x != nil || s.waiting != nil {
@@ -287,7 +289,7 @@ func roomOf(size int) int64 {
 	return frameCost(size)
 }
 
-// releaseRoom returns n reserved bytes to the budget before the exchange that uses them ends.
+// releaseRoom returns n reserved bytes to the budget early, while the proxy is still handling the request for which they were reserved.
 func (s *session) releaseRoom(n int64) {
 	n = min(n, s.respMemory.room-s.respMemory.inSockets)
 	s.respMemory.room -= n

@@ -37,7 +37,7 @@ func (h *movingHandler) RewriteResponse(key, version int16, body []byte) ([]byte
 	}
 	for _, t := range r.Topics {
 		if t.Name == h.mirror {
-			return nil, virtual.ErrTopicsMoved
+			return nil, virtual.ErrBecameMirrorTopic
 		}
 	}
 	return body, nil

@@ -62,7 +62,7 @@ func (reasonsHandler) Handle(x virtual.Exchange) {
 
 func (reasonsHandler) RewriteResponse(key, _ int16, body []byte) ([]byte, error) {
 	if key == protocol.KeyMetadata {
-		return nil, virtual.ErrTopicsMoved
+		return nil, virtual.ErrBecameMirrorTopic
 	}
 	return body, nil
 }

@@ -26,9 +26,9 @@ type initRecorder struct {
 	movedAt time.Time
 }
 
-// newInitRecorder returns the recorder for the InitProducerId requests of the clients on a side. It returns nil if clients can't fail over
-// from that side. stay describes the clients' move to that side, and may be nil.
-func (f *Front) newInitRecorder(side epoch.Side, stay *txnnote.Snapshot) *initRecorder {
+// newInitRecorder returns the recorder for the InitProducerId requests of one cluster's clients. It returns nil if clients can't fail over
+// from that cluster. snapshot describes the switch that has moved the clients to the cluster, and may be nil.
+func (f *Front) newInitRecorder(side epoch.Side, snapshot *txnnote.Snapshot) *initRecorder {
 	other := f.ledgerOf(side.Other())
 	if f.sourceLedger == nil && side != epoch.SideSource {
 		// The source has no ledger, and clients on the destination can't fail over to such a source.
@@ -39,10 +39,10 @@ func (f *Front) newInitRecorder(side epoch.Side, stay *txnnote.Snapshot) *initRe
 		return nil
 	}
 
-	// All waves share these ledger notes, because they share the transaction coordinators.
-	t := &initRecorder{writer: &txnnote.InitWriter{Book: other.book(f.root().mirror), Go: f.p.background, Log: f.p.log}}
-	if stay != nil {
-		t.movedAt = stay.At
+	// All waves share the ledger entries of their mirror, because they share the transaction coordinators.
+	t := &initRecorder{writer: &txnnote.InitWriter{Store: other.txnStore(f.root().mirror), Go: f.p.background, Log: f.p.log}}
+	if snapshot != nil {
+		t.movedAt = snapshot.At
 	}
 	return t
 }
@@ -56,10 +56,10 @@ func (t *initRecorder) store(entry txnnote.ProducerInit) (stored <-chan struct{}
 	return t.writer.Enqueue(entry)
 }
 
-// storeMove stores in both clusters' ledgers when the clients have moved to a side. Only the other cluster's ledger also needs the
-// transactional ids. The caller holds f.mu, and is about to open a route to that side.
-func (f *Front) storeMove(side epoch.Side, stay *txnnote.Snapshot) {
-	if f.sourceLedger == nil || stay == nil {
+// storeMove stores the time at which the clients have moved to the given cluster, in both clusters' ledgers. The ledger of the cluster that
+// they have left also gets the transactional ids. The caller holds f.mu, and is about to open the front to the given cluster.
+func (f *Front) storeMove(side epoch.Side, snapshot *txnnote.Snapshot) {
+	if f.sourceLedger == nil || snapshot == nil {
 		return
 	}
 	current := func() bool {
@@ -67,9 +67,9 @@ func (f *Front) storeMove(side epoch.Side, stay *txnnote.Snapshot) {
 		defer f.mu.Unlock()
 		return f.routing.Load().route.side == side
 	}
-	for to, s := range map[epoch.Side]txnnote.Snapshot{side: {At: stay.At}, side.Other(): *stay} {
-		if book := f.ledgerOf(to).book(f.mirror); book.View != nil && book.Writer != nil {
-			f.p.background(func(ctx context.Context) { book.PutLatestSnapshot(ctx, f.p.log, s, current) })
+	for to, s := range map[epoch.Side]txnnote.Snapshot{side: {At: snapshot.At}, side.Other(): *snapshot} {
+		if store := f.ledgerOf(to).txnStore(f.mirror); store.View != nil && store.Writer != nil {
+			f.p.background(func(ctx context.Context) { store.PutLatestSnapshot(ctx, f.p.log, s, current) })
 		}
 	}
 }
@@ -78,13 +78,13 @@ func (f *Front) storeMove(side epoch.Side, stay *txnnote.Snapshot) {
 func (t *initRecorder) handle(x *exchange, inner requestHandler) {
 	q := kmsg.NewPtrInitProducerIDRequest()
 	if protocol.DecodeBody(x.hdr.Version, x.frame[x.hdr.HeaderLen:], q) != nil || q.TransactionalID == nil {
-		serveIfTaken(x, inner)
+		handleOrForward(x, inner)
 		return
 	}
-	serveIfTaken(&initExchange{exchange: x, recorder: t, q: q}, inner)
+	handleOrForward(&initExchange{exchange: x, recorder: t, q: q}, inner)
 }
 
-func serveIfTaken(x virtual.Exchange, h requestHandler) {
+func handleOrForward(x virtual.Exchange, h requestHandler) {
 	if peek, ok := h.(framePeeker); h.Intercepts(x.Header()) && (!ok || peek.NeedsHandler(x.Header(), x.Frame())) {
 		h.Handle(x)
 	} else {
@@ -109,7 +109,8 @@ func (t *initExchange) Forward() {
 }
 
 // Reply stores the producer in the other cluster's ledger, and sends the response. If zero_loss protects transactions, the response to a
-// new producer waits until the producer is stored. The producer relies on having fenced all earlier producers with its transactional id.
+// new producer waits until the producer is stored. After the response, the producer assumes that all earlier producers with its
+// transactional id are fenced.
 func (t *initExchange) Reply(body [][]byte) {
 	x := t.exchange
 	response := bytes.Join(body, nil)

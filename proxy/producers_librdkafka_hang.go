@@ -18,20 +18,22 @@ import (
 // transaction timeouts, and far above the usual time between sending the offsets and committing.
 const wakeAfter = 5 * time.Second
 
-// wakeIfStuck starts a timer at an AddOffsetsToTxn from librdkafka, and cancels the timer at the next request. It is called for each
-// request, after the request has been counted. It recognises librdkafka by version 0 of AddOffsetsToTxn, the only version that librdkafka
-// supports. The name in ApiVersions is of no use, because each language's binding sends its own.
+// wakeIfStuck closes the connection if it stays idle after an AddOffsetsToTxn from librdkafka. The close wakes a producer that hangs at
+// this point. wakeIfStuck is called for each request after the request has been counted, and any later request cancels the timer.
+//
+// It recognises librdkafka by version 0 of AddOffsetsToTxn, the only version that librdkafka supports. The software name in ApiVersions is
+// of no use, because each language's binding sends its own.
 func (s *session) wakeIfStuck(h requestHead) {
 	if s.cancelWake != nil {
 		s.cancelWake()
 		s.cancelWake = nil
 	}
 	if h.key == protocol.KeyAddOffsetsToTxn && h.version == 0 && s.front != nil {
-		s.cancelWake = s.l.AfterFunc(wakeAfter, s.wake)
+		s.cancelWake = s.l.AfterFunc(wakeAfter, s.closeIfStillIdle)
 	}
 }
 
-func (s *session) wake() {
+func (s *session) closeIfStillIdle() {
 	if s.closed {
 		return
 	}
@@ -43,7 +45,7 @@ func (s *session) wake() {
 		left = wakeAfter
 	}
 	if left > 0 {
-		s.cancelWake = s.l.AfterFunc(left, s.wake)
+		s.cancelWake = s.l.AfterFunc(left, s.closeIfStillIdle)
 		return
 	}
 	s.close(ReasonIdle, nil)

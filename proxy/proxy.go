@@ -54,8 +54,8 @@ type Options struct {
 	// View is the instance's copy of the destination's ledger, which says which topics are mirrored and how to translate their offsets. If
 	// it is nil, all requests pass through.
 	View *ledger.View
-	// Writer stores the log start offset in the ledger when a client's DeleteRecords sets it between two records of a failed-over
-	// partition. If Writer is nil, the log start moves to the next record.
+	// Writer writes to the destination's ledger. It stores the log start offset if a client's DeleteRecords sets that offset in a hole of a
+	// failed-over partition. If Writer is nil, the log start moves to the next record instead.
 	Writer *ledger.Writer
 	// FetchUpstreamMaxBytes is the most that the proxy fetches from a broker for one client Fetch that includes mirrored topics. The
 	// default is 8 MiB.
@@ -84,7 +84,7 @@ type Limits struct {
 	MaxInFlight         int           // requests of one connection that may await their response; default 1000
 	Memory              int64         // bytes buffered for all clients together (memory_budget.go); default 512 MiB
 	FetchUpstreamMax    int32         // replaces Options.FetchUpstreamMaxBytes, unless 0
-	ClientOutboundMax   int           // high-water mark of the bytes buffered for one slow peer; default 4 MiB
+	ClientOutboundMax   int           // high-water mark of the bytes buffered for one slow client or broker; default 4 MiB
 	IdleTimeout         time.Duration // default 10 min
 	HandshakeTimeout    time.Duration // for the first request, and for reaching the broker; default 10 s
 	StalledFrameTimeout time.Duration // a half-sent request must make progress within this time; default 30 s
@@ -119,7 +119,7 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// linger returns how long a closing connection may go without sending its remaining bytes.
+// linger returns how long a closing connection may make no progress in sending its remaining bytes.
 func (l Limits) linger() time.Duration { return l.HandshakeTimeout }
 
 // Proxy is the server to which Kafka clients connect. It passes their requests on to the brokers, and translates the offsets of mirrored
@@ -135,7 +135,7 @@ type Proxy struct {
 	destination   *route
 	refresh       time.Duration
 	view          *ledger.View      // nil if the proxy only passes requests through
-	handlers      *virtual.Handlers // the destination's handler, if there is a view
+	handlers      *virtual.Handlers // translates the destination's mirrored topics; nil if view is nil
 	pool          *loopPool
 	handshakes    eventloop.HandshakeLimiter
 	budget        *memoryBudget
@@ -148,7 +148,7 @@ type Proxy struct {
 	backgroundMu sync.Mutex     // keeps background from starting a goroutine after end
 	open         atomic.Int64   // client connections
 	clientCounts clientCounts
-	dropped      [2]droppedCommits // by side
+	dropped      [2]droppedCommits // indexed by [epoch.Side]
 	uses         waves.Table
 	needs        *needs.Table
 	users        *users.Files
@@ -372,7 +372,7 @@ func (p *Proxy) Run(ctx context.Context) error {
 	} else {
 		p.drain()
 	}
-	p.closeAll() // before p.end, or cancelled dials would be logged as unreachable brokers
+	p.closeAll() // This must precede p.end. Otherwise the cancelled dials would be logged as unreachable brokers.
 	p.end()
 	p.pool.Stop()
 	p.wg.Wait()

@@ -19,7 +19,7 @@ const minRequest = 8
 // requestParser is the state of parsing the byte stream from one client into requests. It remembers how much of the current request has
 // arrived, and whether that request streams to the broker or is buffered.
 type requestParser struct {
-	carry []byte // the start of a frame, including its size field, until inspect has enough bytes
+	carry []byte // collects the start of a frame, including its size field, until there are enough bytes to parse the header
 	left  int    // the bytes of a streaming frame that are still to come
 	frame []byte // the frame being buffered, without its size
 	size  int    // the full size of the frame being buffered; 0 if there is none
@@ -58,9 +58,9 @@ type requestHead struct {
 	noResponse   bool          // a Produce with acks=0; only known if the request streams
 	timeout      time.Duration // the timeout of a Produce that streams
 	kind         requestKind
-	forHandler   bool // the route's handler takes requests of this API
+	forHandler   bool // the request handler intercepts this API
 	forUsage     bool // the front must read which topics and groups the request uses (waves_usage.go)
-	sampled      bool // the request's first bytes go to the session's sampler
+	sampled      bool // the request is read for the sample of what clients rely on (clients_needs.go)
 }
 
 // requestKind says how the proxy treats a client's frame: for example, whether it streams the frame to the broker, buffers it whole, or
@@ -73,7 +73,7 @@ const (
 	reqLocal              // The proxy responds itself: to an unknown version of ApiVersions, or to SASL after a swapped login.
 	reqSASL               // a SaslHandshake v0, which is read and then passed on
 	reqToken              // a bare SASL token
-	reqDivert             // a SASL message for the other cluster
+	reqDivert             // a SASL message that goes to the other cluster, to test the login
 )
 
 // consume processes the client's bytes in b, and returns how many it has taken. It stops at the end of b, or at the start of a frame that
@@ -247,8 +247,8 @@ var errUnknownAPI = errors.New("request was not offered in ApiVersions")
 // itself. Both are buffered without reserving memory.
 const maxSmallFrame = largeFrameBytes - 1
 
-// guardPrefixLen is how many bytes of a frame must have arrived before the frame is buffered for package guard. These bytes are enough for
-// the guard to rule most requests out.
+// guardPrefixLen is how many bytes of a request the proxy awaits before it decides to buffer the request for package guard. For most
+// requests, these bytes show that no check is needed, and the request can stream.
 const guardPrefixLen = 512
 
 // inspect reads the start of a frame, including its size field, and decides how to treat the request. If need > 0, inspect must be called
@@ -291,9 +291,9 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 		return 0, h, fmt.Errorf("%w: %s version %d, offered are %d to %d", errUnknownAPI, api.Name, h.version, api.Min, api.Max)
 	}
 
-	// Two kinds of SASL requests are buffered. If the proxy logs in at the broker on the client's behalf, it responds to a further login
-	// itself. A SaslHandshake v0 is followed by bare tokens, which would be taken for requests, and its mechanism determines how many
-	// tokens follow.
+	// Two kinds of SASL request are buffered. The first is any further login of a client whose login is swapped, to which the proxy
+	// responds itself. The second is a SaslHandshake v0, whose mechanism the proxy must read. The mechanism determines how many bare tokens
+	// follow, which must not be taken for requests.
 	loginAfterSwap := saslserver.IsSASL(h.key) && s.swaps()
 	rawHandshake := h.key == protocol.KeySaslHandshake && h.version == 0
 	if loginAfterSwap || rawHandshake {
@@ -311,7 +311,8 @@ func (s *session) inspect(b []byte) (need int, h requestHead, err error) {
 	h.forHandler = s.route.handler.Intercepts(protocol.RequestHeader{Key: h.key, Version: h.version, CorrelationID: h.corr})
 	if s.needsWholeRequest(&h) {
 		switch most := api.MaxHandled(s.p.limits().MaxFrameBytes); {
-		case size <= most, !api.Has(protocol.TouchHandled): // only the requests of handled APIs grow when decoded
+		case size <= most, !api.Has(protocol.TouchHandled):
+			// The lower limit applies only to APIs that a handler decodes, because only their requests grow in memory.
 			h.kind = reqBuffer
 		default:
 			return 0, h, fmt.Errorf("%w: %s with %d bytes, at most %d are looked into for mirror topics",
@@ -356,7 +357,7 @@ func (s *session) needsWholeRequest(h *requestHead) bool {
 	case h.forUsage:
 		// With waves, the front records which topics and groups each client uses, and refuses those that belong to the other cluster.
 		return true
-	case s.decider(h.key) != nil:
+	case s.txnRecorder(h.key) != nil:
 		// With zero_loss.transactions, a transaction's offsets and outcome must be stored on the other cluster before the client gets the
 		// response (Z10).
 		return true
@@ -383,12 +384,12 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	if h.kind == reqDivert {
 		err = s.frontState.sampler.diverted.forward(h, frame)
 	}
-	// reqLocal without SASL is an ApiVersions of a version that the proxy doesn't know. Its header may be unreadable, but the client
-	// needs the response to fall back to an older version.
+	// A header that can't be parsed is an error, except for an ApiVersions of an unknown version (reqLocal without SASL). The client needs
+	// the response to that request to fall back to an older version.
 	malformed := err != nil && (h.kind != reqLocal || saslserver.IsSASL(h.key))
 	if malformed || h.kind == reqDivert {
-		// The frame does not go to this broker. It is either malformed, or a SASL message that has just been copied for a trial of the
-		// client's login at the other cluster.
+		// The frame does not go to this broker. It is either malformed, or a SASL message that was just handed over to test the client's
+		// login at the other cluster.
 		s.l.countFrameBytes(-len(frame), len(frame))
 		s.l.putFrame(frame)
 		if err != nil {
@@ -431,23 +432,23 @@ func (s *session) frameComplete(h requestHead, frame []byte) {
 	s.translateMember(x)
 	x.reportTxnEnd()
 
-	// The decider is not nil if zero_loss.transactions must record the request on the other cluster.
-	x.decider = s.decider(h.key)
+	// txnRecorder is set if zero_loss.transactions requires the request to be stored on the other cluster.
+	x.txnRecorder = s.txnRecorder(h.key)
 	if x.localResponse == nil && !x.guarded {
 		// The proxy has no ready response, and the guard need not check the request. So the request can go to the broker at once, unless
 		// the handler for this cluster must see it.
-		x.skipHandler = !h.forHandler || !s.concernsHandler(x)
+		x.skipHandler = !h.forHandler || !s.needsHandler(x)
 	}
-	if x.skipHandler && x.decider == nil {
+	if x.skipHandler && x.txnRecorder == nil {
 		x.Forward()
 		return
 	}
 	s.waiting = x
 }
 
-// concernsHandler reports whether the route's handler must see a buffered request. The caller has checked that the handler takes the
-// request's API.
-func (s *session) concernsHandler(x *exchange) bool {
+// needsHandler reports whether the request handler must see a buffered request, given the request's content. The caller has checked that
+// the handler intercepts the request's API.
+func (s *session) needsHandler(x *exchange) bool {
 	peek, ok := s.route.handler.(framePeeker)
 	return !ok || peek.NeedsHandler(x.hdr, x.frame)
 }

@@ -39,7 +39,8 @@ func (r *responseParser) release(l *loop) {
 const (
 	// usualHead is the number of leading bytes that are parsed of most responses: the size and the correlation id.
 	usualHead = 8
-	// tailHead is the number of leading bytes that are parsed of a respTail response. It includes the count of header tags.
+	// tailHead is the number of leading bytes that are parsed of a response whose end is rewritten (respTail): the size, the correlation id
+	// and the count of header tags.
 	tailHead = 9
 )
 
@@ -257,8 +258,8 @@ func (s *session) consumeResponses(b []byte) {
 	s.deliver(b[run:i])
 }
 
-// A response is read directly into its frame while at least directMin bytes are missing. One read takes at most directMax bytes, so that
-// the loop's other connections get their turn.
+// directMin and directMax limit the reads that go straight from the socket into a buffered response. Such reads are used while at least
+// directMin bytes are missing. One read takes at most directMax bytes, so that the loop's other connections get their turn.
 const (
 	directMin = 16 << 10
 	directMax = 1 << 20
@@ -384,7 +385,7 @@ func (s *session) responseComplete(a inflightRequest, frame []byte) {
 	if err == nil && a.edit != nil {
 		body, err = a.edit(body)
 	}
-	if errors.Is(err, virtual.ErrTopicsMoved) {
+	if errors.Is(err, virtual.ErrBecameMirrorTopic) {
 		// The response has the broker's own offsets for a topic that has just become mirrored, so the client must repeat the request (M3).
 		s.close(ReasonViewStale, err)
 		return

@@ -13,7 +13,7 @@ const (
 	respStream  respKind = iota // streams to the client unchanged
 	respTail                    // streams, but the brokers' addresses at its end are rewritten
 	respRewrite                 // is buffered and rewritten
-	respOwn                     // responds to a request that the proxy has sent for an exchange
+	respOwn                     // responds to a request that the proxy has sent itself, while handling a client's request
 	respToken                   // a bare SASL token, which streams and has no correlation id
 	respProbe                   // responds to the request of sendProbe, and is dropped
 	respLogin                   // responds to the login that the proxy makes on its client's behalf
@@ -29,7 +29,7 @@ type inflightRequest struct {
 	x             *exchange // the exchange that has sent the request, for respOwn
 	cb            func(body []byte, err error)
 	edit          moved.Edit // the last change to apply to the response, or nil
-	topicsVersion uint64     // the TopicsVersion at which a Fetch was passed on
+	topicsVersion uint64     // the version of the set of mirrored topics when a Fetch was passed on
 	request       held.Request
 }
 
@@ -64,9 +64,9 @@ func (f *inflightQueue) push(a inflightRequest) {
 
 // pushAhead inserts a request before the newest n entries. The request also overtakes any Produce with acks=0 among them.
 func (f *inflightQueue) pushAhead(a inflightRequest, n int) {
-	unproven := f.newestIsAcks0
+	newestIsAcks0 := f.newestIsAcks0
 	f.push(a)
-	f.newestIsAcks0 = unproven
+	f.newestIsAcks0 = newestIsAcks0
 	at, mask := f.first+f.n-1, len(f.ring)-1
 	for range n {
 		f.ring[at&mask] = f.ring[(at-1)&mask]

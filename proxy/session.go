@@ -26,11 +26,12 @@ import (
 // parses requests only as far as their headers (request.go), and responses as far as their correlation id (response.go). The other bytes go
 // from the event loop's read buffer straight to the other socket.
 //
-// A session's memory is bounded. At most ClientOutboundMax plus one read is buffered for each peer, and less when memory is short
-// (memory_budget.go). Above that limit, reading from the other side pauses until half of the bytes are sent. One more read may wait in
-// pending. One request and one response at a time may be buffered whole, each up to MaxFrameBytes.
+// A session's memory is bounded. At most ClientOutboundMax plus one read is buffered for each of its two sockets, and less when memory is
+// short (memory_budget.go). Above that limit, reading from the opposite socket pauses until half of the bytes are sent. One more read may
+// wait in the field pending. One request and one response at a time may be buffered whole, each up to MaxFrameBytes.
 //
-// All methods run on the session's event loop. Every entry point calls enter and leave, and the outermost leave runs pump.
+// All methods run on the session's event loop. Every entry point calls enter and leave. The outermost call of leave then continues any work
+// that was waiting (pump).
 type session struct {
 	p          *Proxy
 	l          *loop
@@ -59,7 +60,8 @@ type session struct {
 	upstreamFull  bool
 	sentFirstByte bool // sendFirstByte has sent a byte of the first response early
 	draining      bool
-	closeWhenIdle bool    // set at the maximum age (connection_age.go), or for a trial of the client's login
+	// set when the connection has reached its maximum age (connection_age.go), or when the client must log in again for a test of its login
+	closeWhenIdle bool
 	ageShare      float64 // this session's random fraction of Limits.MaxAge
 
 	reqMemory   reservation // memory for requests that are buffered whole
@@ -68,7 +70,7 @@ type session struct {
 	req         requestParser
 	resp        responseParser
 	inflight    inflightQueue
-	touched     ledger.Touched   // the topics that were written since the broker last had no open request
+	touched     ledger.Touched   // the topics of the writes that the broker may not have handled yet; emptied when no request is open
 	writesTo    ledger.TopicHash // the topic of a Produce that is being read
 	held        heldResponses
 	waiting     *exchange // a buffered request that waits until all earlier requests have their responses
@@ -140,8 +142,8 @@ func (p *Proxy) newSession(l *loop, client eventloop.NetConn, a acceptedConn) {
 
 func (s *session) enter() { s.depth++ }
 
-// leave ends an event that began with enter, and must be deferred. The outermost leave runs pump. leave recovers from a panic, which then
-// ends only this connection.
+// leave ends an event that began with enter, and must be deferred. The outermost call runs pump, which continues any work that was waiting.
+// leave recovers from a panic, which then ends only this connection.
 func (s *session) leave() {
 	if r := recover(); r != nil {
 		s.closeAfterPanic(r)
@@ -280,8 +282,8 @@ func (s *session) blocked() bool {
 	return false
 }
 
-// afterPump runs when pump has nothing more to start. It dials the broker, closes a session that is done, or updates which sockets are
-// read.
+// afterPump runs when the session can process no further request for now. It dials the broker, closes a session that is done, or updates
+// which sockets are read.
 func (s *session) afterPump() {
 	noExchange := s.waiting == nil && s.x == nil && !s.hasQueued()
 
@@ -292,11 +294,11 @@ func (s *session) afterPump() {
 	}
 
 	if s.clientEOF {
-		// The client has closed the connection. The requests that it has sent are still passed on, because the client counts a Produce with
-		// acks=0 as written. The session gives up if that takes too long, because a delayed request could undo what the client has since
-		// done on another connection (W21).
+		// The client has closed the connection. Its remaining requests are still passed on, because the client counts a Produce with acks=0
+		// as written. But the session gives up if that takes too long. A delayed request could undo what the client has since done on
+		// another connection (W21).
 		finished := noExchange && s.nothingToPassOn()
-		if finished || s.graceOver() {
+		if finished || s.deliveryTimedOut() {
 			s.close(ReasonClientEOF, nil)
 			return
 		}
@@ -306,7 +308,8 @@ func (s *session) afterPump() {
 		// No request is open or half sent, so the session can end without losing a response.
 		switch {
 		case s.closeWhenIdle && (s.draining || len(s.pending) == 0):
-			// The connection has reached its maximum age, and is idle or takes no more requests.
+			// The connection was marked to close when idle, because of its age or to test a login. It is now idle, or takes no more
+			// requests.
 			s.close(s.idleReason(), nil)
 			return
 		case s.swap != nil && s.swap.revoked != nil:
@@ -361,7 +364,8 @@ func (s *session) overHighWater(is *bool, c eventloop.Conn) bool {
 	}
 	highWater := s.p.budget.highWater(s.p.limits().ClientOutboundMax)
 	if s.own != nil && c == s.client {
-		// For Lockstep's own client, the bytes can wait in the broker's socket, and then go into the client's buffer with a single copy.
+		// Nothing is buffered for Lockstep's own client. The bytes can wait in the broker's socket, from which they reach the client's
+		// buffer with a single copy.
 		highWater = 0
 	}
 	if *is {
@@ -416,7 +420,9 @@ func (s *session) OnData(c eventloop.Conn, b []byte) {
 	s.lastActive = time.Now()
 	if c == s.upstream {
 		s.reportProgress()
-		if s.respMemory.request != nil { // The TLS layer has read these bytes together with the stashed bytes.
+		if s.respMemory.request != nil {
+			// A response waits for memory, so reading is paused. But the TLS layer had already read these bytes, so they are kept for
+			// later.
 			s.stashResponses(b)
 			return
 		}
@@ -465,7 +471,9 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 			err = nil
 		}
 		s.reportProgress()
-		if s.respMemory.request != nil { // The TLS layer may report the end of the stream together with the stashed bytes.
+		if s.respMemory.request != nil {
+			// A response waits for memory, so reading is paused. But the TLS layer may already have read the end of the stream. The session
+			// closes after that response.
 			s.brokerEOF = true
 			s.brokerErr = err
 			return
@@ -486,7 +494,8 @@ func (s *session) OnEOF(c eventloop.Conn, err error) {
 func (s *session) OnBroken(c eventloop.Conn, err error) {
 	s.enter()
 	defer s.leave()
-	// OnEOF normally follows, and closes the session. But it may not follow if reading from the client is paused while an exchange runs.
+	// OnEOF normally follows, and closes the session. But OnEOF may not be called if reading from the client is paused, as while the proxy
+	// handles a request itself.
 	if c == s.client && (s.x != nil || s.waiting != nil) {
 		s.close(ReasonClientEOF, err)
 	}
@@ -626,7 +635,7 @@ func (s *session) openRequests(yield func(requestHead) bool) {
 	}
 }
 
-// abandonRequests ends the exchanges, and stops waiting for the broker's responses.
+// abandonRequests gives up the requests that the proxy is handling itself, and stops waiting for the broker's responses.
 func (s *session) abandonRequests() {
 	if s.x != nil {
 		s.x.ended = true

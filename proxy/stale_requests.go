@@ -9,16 +9,20 @@ import (
 )
 
 // A process that has hung wakes up with old requests in its sockets. The clients have given those connections up, and have continued on
-// others. Passing the old requests on would do harm (W21): an EndTxn ends a later transaction, an OffsetCommit sets a group back, and a
-// transactional Produce makes the broker refuse all later batches of that producer. The same happens if the network link to a broker fails
-// and comes back, because the kernel goes on sending after an orderly close.
+// others. Passing the old requests on would do harm (W21):
+//   - An EndTxn ends a later transaction.
+//   - An OffsetCommit sets a group's offsets back.
+//   - A transactional Produce makes the broker refuse all later batches of that producer.
 //
-// So no request leaves this machine later than staleAfter after its client has gone. An EndTxn doesn't get even that time. Its client
-// repeats the EndTxn elsewhere and begins the next transaction within milliseconds, and without KIP-890 the broker can't distinguish the
-// two transactions.
+// The same happens if the network link to a broker fails and comes back, because the kernel goes on sending after an orderly close.
 //
-// A site that can reach neither its clients nor the brokers doesn't learn that a client has gone. So EndTxn and InitProducerId, which could
-// end a later transaction or fence their own producer, are not left waiting for a failed link, even if their client seems to be connected.
+// So no request leaves this machine later than staleAfter after its client has gone. An EndTxn is dropped at once. Its client repeats the
+// EndTxn elsewhere, and begins the next transaction within milliseconds. Without KIP-890, the broker can't distinguish the two
+// transactions.
+//
+// A site that can reach neither its clients nor the brokers doesn't learn that a client has gone. A delayed EndTxn could then end a later
+// transaction, and a delayed InitProducerId could fence its own producer. So these two requests are dropped if the link to the broker is
+// down, even if their client seems to be connected.
 
 // staleAfter is the age from which a request is dropped if its client has closed the connection. Younger requests are passed on, because a
 // client may send a last request and close at once, and a broker would handle that request.
@@ -41,14 +45,15 @@ type staleState struct {
 	// sentAcks0 is set by a Produce with acks=0. The session's requests then never become stale, because the client counts such records as
 	// written, and doesn't send them again.
 	sentAcks0 bool
-	// graceTimer says that a timer will fire when the time returned by session.grace is over.
-	graceTimer bool
+	// deliveryTimer is set while a timer waits for the end of the time that session.timeToDeliver has returned.
+	deliveryTimer bool
 	// endLinkWatch cancels the timer of watchLink. It may be nil.
 	endLinkWatch func()
 }
 
-// stale reports whether the client's remaining requests are old, and the client no longer waits for their responses. It checks the socket
-// before each EndTxn, and otherwise at most once in staleAfter. So after any longer standstill, it checks the socket at once.
+// stale reports whether the client's remaining requests must be dropped, because they are old and the client has closed the connection. It
+// checks the socket before each EndTxn, and otherwise at most once in staleAfter. So if the process has hung for longer than that, the
+// first request afterwards causes a check.
 func (s *session) stale(key int16) bool {
 	st := &s.staleness
 	if key == protocol.KeyEndTxn && s.client.HungUp() {
@@ -62,9 +67,9 @@ func (s *session) stale(key int16) bool {
 	return st.stale && !st.sentAcks0
 }
 
-// grace returns how much longer the open requests may take to reach the broker once the client has gone. bounded is false if there are no
-// open requests, or if they must reach the broker however long that takes.
-func (s *session) grace() (left time.Duration, bounded bool) {
+// timeToDeliver returns how much longer the open requests may take to reach the broker once the client has gone. bounded is false if there
+// are no open requests, or if they must reach the broker however long that takes.
+func (s *session) timeToDeliver() (left time.Duration, bounded bool) {
 	switch {
 	case s.inflight.len() == 0:
 		// No request awaits a response.
@@ -82,22 +87,23 @@ func (s *session) grace() (left time.Duration, bounded bool) {
 	return max(staleAfter-time.Since(s.lastActive), 0), true
 }
 
-// graceOver reports whether the time returned by grace is over. If some time is left, it starts a timer that makes the session check again.
-func (s *session) graceOver() bool {
-	left, bounded := s.grace()
-	if st := &s.staleness; left > 0 && !st.graceTimer {
-		st.graceTimer = true
+// deliveryTimedOut reports whether the requests of a client that has gone have run out of time to reach the broker (timeToDeliver). If some
+// time is left, it starts a timer that makes the session check again.
+func (s *session) deliveryTimedOut() bool {
+	left, bounded := s.timeToDeliver()
+	if st := &s.staleness; left > 0 && !st.deliveryTimer {
+		st.deliveryTimer = true
 		s.l.AfterFunc(left, func() {
 			s.enter()
 			defer s.leave()
-			st.graceTimer = false
+			st.deliveryTimer = false
 		})
 	}
 	return bounded && left == 0
 }
 
-// watchLink is called for each request that goes to the broker. For an EndTxn or an InitProducerId, which must not arrive after a delay, it
-// ends the session if the network link to the broker is down after linkTimeout.
+// watchLink keeps an EndTxn or an InitProducerId from reaching the broker after a long delay. It ends the session if the request has no
+// response after linkTimeout, and the network link to the broker is down. watchLink is called for each request that goes to the broker.
 func (s *session) watchLink(key int16) {
 	if key != protocol.KeyEndTxn && key != protocol.KeyInitProducerID {
 		return
@@ -121,11 +127,11 @@ func (s *session) watchLink(key int16) {
 	})
 }
 
-// closeUpstream ends the broker connection of a session that has ended. It uses a TCP reset where requests must not arrive any more,
-// because only a reset makes the kernel drop the bytes that it has not delivered.
+// closeUpstream ends the broker connection of a session that has ended. It uses a TCP reset if the open requests must no longer reach the
+// broker. Only a reset makes the kernel drop the bytes that it has not delivered.
 func (s *session) closeUpstream(reason CloseReason) {
 	upstream := s.upstream
-	switch left, bounded := s.grace(); {
+	switch left, bounded := s.timeToDeliver(); {
 	case bounded && (left == 0 || reason == ReasonProtocolError):
 		eventloop.Reset(upstream)
 	case reason == ReasonProtocolError:

@@ -36,15 +36,15 @@ func newProducedCounts() producedCounts {
 
 // OnWriteRecords implements [guard.WriteObserver]. It counts records that the client produces to the topic s.writesTo.
 func (s *session) OnWriteRecords(c ledger.RecordCount) {
-	counts := &s.l.passed[s.route.side]
+	counts := &s.l.produced[s.route.side]
 	if len(counts.topics) >= maxCountedTopics {
 		*counts = newProducedCounts()
 	}
 	counts.topics[s.writesTo] = counts.topics[s.writesTo].Plus(c)
 }
 
-// Passed returns how many records the clients of all listeners have sent to one side. Before it returns, it waits until the brokers have
-// handled all those records, or until ctx ends. It makes no client wait.
+// Passed returns how many records the clients of all listeners have sent to the source or to the destination. Before it returns, it waits
+// until the brokers have handled all those records, or until ctx ends. It makes no client wait.
 func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, error) {
 	var mu sync.Mutex
 	passed := ledger.Passed{Topics: map[ledger.TopicHash]ledger.RecordCount{}}
@@ -53,11 +53,11 @@ func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, err
 	_, err := p.onLoops(func(l *loop) int {
 		mu.Lock()
 		defer mu.Unlock()
-		for topic, c := range l.passed[side].topics {
+		for topic, c := range l.produced[side].topics {
 			passed.Topics[topic] = passed.Topics[topic].Plus(c)
 		}
 		waits[l] = l.writesUnderWay(side)
-		runs[l] = l.passed[side].run
+		runs[l] = l.produced[side].run
 		return 0
 	})
 	if err != nil {
@@ -95,15 +95,15 @@ func (p *Proxy) Passed(ctx context.Context, side epoch.Side) (ledger.Passed, err
 	return passed, nil
 }
 
-// writesUnderWay lists the connections of one event loop whose writes [Proxy.Passed] has counted, but the brokers may not have handled yet.
-// Passed waits until the list is empty. Only that loop uses it.
+// writesUnderWay lists the connections of one event loop that have writes which the brokers may not have handled yet. [Proxy.Passed] has
+// counted the records of these writes, and waits until the list is empty. Only that event loop uses the list.
 type writesUnderWay struct {
 	sessions map[*session]*awaitedWrites
 	orphans  bool // a broker may also still handle writes of a connection whose client has gone
 }
 
-// awaitedWrites identifies the writes of one connection that [Proxy.Passed] has counted, so that Passed can wait until the broker has
-// handled them.
+// awaitedWrites is a position in one connection's sequence of requests and responses. [Proxy.Passed] has counted the records that the
+// client wrote before this position, and waits until the broker has handled them.
 type awaitedWrites struct {
 	requests  int64  // how many requests the session had begun when its writes were counted
 	queued    bool   // each of those requests is in session.inflight, or has had its response
@@ -159,8 +159,8 @@ func (s *session) writesHandled(w *awaitedWrites) bool {
 	return w.queued && s.inflight.popped >= w.responses
 }
 
-// allSent reports whether the session's first requests, of the given number, are all in s.inflight or have had their responses. The
-// responses then show the caller when the broker has handled these requests.
+// allSent reports whether all requests up to the given number have been sent to the broker, counted from the start of the session. Each of
+// them must be in s.inflight or have had its response. The responses then show the caller when the broker has handled these requests.
 func (s *session) allSent(requests int64) bool {
 	if s.upstream == nil {
 		return false
@@ -186,8 +186,8 @@ func (s *session) allSent(requests int64) bool {
 		// would show that the broker has handled the Produce.
 		return false
 	case exchanging:
-		// A request that the proxy handles itself may not have reached the broker. If such a request is among the first requests, later is
-		// negative.
+		// A request that the proxy handles itself may not have reached the broker. later is negative if such a request is one of those that
+		// the caller waits for.
 		return later >= 0
 	}
 	return true

@@ -53,7 +53,7 @@ func TestPassedNamesTheWritesThatTheBrokerHasNotHandled(t *testing.T) {
 func TestCountingAllocatesNothingAndIsBounded(t *testing.T) {
 	s := &session{l: newLoop(nil), route: &route{cluster: &cluster{}}}
 	require.Zero(t, testing.AllocsPerRun(100, func() { s.OnWriteRecords(ledger.RecordCount{Offsets: 1}) }))
-	counts := &s.l.passed[s.route.side]
+	counts := &s.l.produced[s.route.side]
 	run := counts.run
 	for topic := range ledger.TopicHash(maxCountedTopics + 1) {
 		s.writesTo = topic

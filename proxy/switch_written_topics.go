@@ -10,9 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A switch reads the end offsets of all logs while clients still work. Once requests wait, it reads again only the ends of the topics that
-// clients have written to since (W36). A write that was passed on before the first reading may land after it. So each session always keeps
-// the topics of the writes that its broker may not have handled yet, and a writeWatch begins with those topics.
+// A switch first reads the end offsets of all logs while clients still work. Once requests wait, it reads only the end offsets of the
+// topics that clients have written to since (W36). A write that was passed on before the first reading may be appended after that reading.
+// So each session always remembers the topics of the writes that its broker may not have handled yet. A writeWatch begins with those
+// topics.
 
 // writeWatch collects the topics that clients change on one cluster during one call of [Proxy.WatchWrites]. A switch needs to read the end
 // offsets of only these topics again.
@@ -29,7 +30,8 @@ func (w *writeWatch) join(t ledger.Touched) {
 	w.touched.Join(t)
 }
 
-// WatchWrites collects the topics that the clients of any listener change on one side, until end is called.
+// WatchWrites collects the topics that the clients of any listener change on the given cluster. Calling end stops the collection, and
+// returns the topics.
 func (p *Proxy) WatchWrites(side epoch.Side) (end func() ledger.Touched) {
 	w := &writeWatch{side: side}
 	everywhere := func(do func(*loop)) {

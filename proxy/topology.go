@@ -35,7 +35,8 @@ type topology struct {
 	refreshWanted chan struct{}
 	// onBrokers is called with the broker ids whenever they have changed.
 	onBrokers func(ids []int32)
-	// unused, if set, reports whether no client needs the cluster, which may then be switched off.
+	// unused, if set, reports whether no client needs the cluster. The operator may then have shut the cluster down, so a failed refresh
+	// causes no warning.
 	unused func() bool
 	// oldTransactions is set if some broker lacked the transaction protocol of KIP-890 when the brokers last responded.
 	oldTransactions atomic.Bool
@@ -158,9 +159,9 @@ func (t *topology) refresh(ctx context.Context) error {
 			}
 		}
 	}
-	spoken := t.fetchVersions(ctx, snap.brokers)
+	versions := t.fetchVersions(ctx, snap.brokers)
 	for id, b := range snap.brokers {
-		b.versions = spoken[id]
+		b.versions = versions[id]
 		if b.versions == nil {
 			b.versions = old.brokers[id].versions // the broker may be restarting
 		}

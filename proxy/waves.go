@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A wave has a front without a listener. A connection to the listeners of the wave's mirror is assigned to that front before it gets a
-// broker, and so before its login.
+// A wave has its own front, but no listener. Its clients connect to the listeners of the wave's mirror. Each connection is assigned to its
+// wave's front before it gets a broker, and so before its login.
 
 // waveFrontSet holds the rules that assign a mirror's clients to waves, together with the front of each wave. It is immutable.
 type waveFrontSet struct {
@@ -72,8 +72,8 @@ func (f *Front) frontFor(c clients.Client) *Front {
 	return f
 }
 
-// assignSessions gives each session of f's listeners the front of its client's wave, or else f, the mirror's own front. If the new front
-// leads to another cluster, the session moves as after a switch.
+// assignSessions assigns each session of f's listeners to the front of its client's wave. A client without a wave gets f, the mirror's own
+// front. If the new front leads to another cluster, the session moves as after a switch.
 func (f *Front) assignSessions() {
 	for _, l := range f.p.pool.loops {
 		l.Post(func() {
@@ -86,8 +86,8 @@ func (f *Front) assignSessions() {
 					continue
 				}
 				if s.route != nil && to.routing.Load().route == nil && s.front == f {
-					// The wave's front has no route to a cluster yet, so it would stall a client that f is serving. The wave's front takes
-					// the session over at its first Open.
+					// The wave's front has not been opened yet, so it would stall a client that f is serving. The wave's front takes the
+					// session over at its first Open.
 					continue
 				}
 				s.setFront(to)
@@ -97,8 +97,9 @@ func (f *Front) assignSessions() {
 	}
 }
 
-// sharedRoute chooses the first route of a wave's front. It returns the route of the mirror's front if that route is equivalent to own, and
-// otherwise own. A new route would make the wave's connections move as in a switch.
+// sharedRoute chooses the first route of a wave's front: the cluster and the request handler for the wave's clients. It returns the route
+// of the mirror's front if that is equivalent to the new route own, and otherwise returns own. A new route would make the wave's
+// connections move as in a switch.
 func (f *Front) sharedRoute(own *route) *route {
 	r := f.parent.routing.Load().route
 	if r == nil {
@@ -114,7 +115,7 @@ func (f *Front) sharedRoute(own *route) *route {
 
 // needsNoSource reports whether the mirror's front f and the fronts of all its waves pass their clients to the destination.
 func (f *Front) needsNoSource() bool {
-	return !slices.ContainsFunc(f.withWaves(), func(f *Front) bool { return !f.showsDestination() })
+	return !slices.ContainsFunc(f.withWaves(), func(f *Front) bool { return !f.routesToDestination() })
 }
 
 func (s *session) setFront(f *Front) {

@@ -18,8 +18,8 @@ import (
 
 var _ guard.WaveExchange = (*exchange)(nil)
 
-// homes returns the table that says on which cluster each topic and group is in use. It returns nil unless the session's front is on
-// another cluster than some other mirror or wave with the same source.
+// homes returns the table that says on which cluster each topic and group is in use. The table exists only while the mirrors and waves of
+// one source are not all on the same cluster. Otherwise homes returns nil.
 func (s *session) homes() waves.Homes {
 	if r := s.rules(); r != nil {
 		return r.Homes
@@ -27,8 +27,9 @@ func (s *session) homes() waves.Homes {
 	return nil
 }
 
-// needsHomes reports whether the guard must check a request, because the request may be about a topic or group that is in use on the other
-// cluster. On the destination, most commits are for a group that is in use there, and are not decoded.
+// needsHomes reports whether package guard must check a request, because its topic or group may be in use on the other cluster. An
+// OffsetCommit on the destination is not checked if its group is known to be in use on the destination. That spares most commits the
+// decoding.
 func (s *session) needsHomes(key int16, group string) bool {
 	h := s.homes()
 	if h == nil || !guard.NeedsHomes(key, s.route.side) {
@@ -42,8 +43,8 @@ func (s *session) needsHomes(key int16, group string) bool {
 		// The group is in use on the other cluster, or is being moved.
 		return true
 	}
-	// If only the source has the information where the group is in use, the guard must query the source. That is unnecessary if this
-	// connection has already used the group on this cluster.
+	// If it isn't certain on which cluster the group is in use, package guard must query the source. That is unnecessary if this connection
+	// has already used the group on this cluster.
 	return !sure && !s.joined(group)
 }
 
@@ -97,9 +98,9 @@ func (x *exchange) LogHomeRefusal(why string) {
 		"client", s.frontState.client.ID, "api", kmsg.NameForKey(x.hdr.Key), "more_like_it", skipped)
 }
 
-// refuseOffsetsInFence returns the edit for a ListOffsets response from the source. If a switch makes requests wait by the time of the
-// response, or has moved the front, the edit replaces the offsets with a retriable error. Other mirrors' topics go on growing during the
-// switch, so the offsets could lie beyond the end offsets that the switch has stored (W31).
+// refuseOffsetsInFence returns a function that edits a ListOffsets response from the source. The function replaces the offsets with a
+// retriable error if a switch is making requests wait, or has already moved the front. Other mirrors' topics go on growing during the
+// switch. So the offsets could lie beyond the end offsets that the switch has stored (W31).
 func (s *session) refuseOffsetsInFence(version int16) moved.Edit {
 	return func(body []byte) ([]byte, error) {
 		if g := s.front.routing.Load(); g.level != levelShut && g.route == s.route {

@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/switched"
 )
 
-// SetRules sets what the front refuses on the source, from the next request on. The rules close the topics and groups that another mirror
-// or wave has moved to the destination, or is moving. While the front has rules, it also stores in [Proxy.Uses] which topics and groups its
-// clients use. r may be nil. SetRules does not block.
+// SetRules sets which topics and groups the front refuses on the source, from the next request on. These are the topics and groups that
+// another mirror or wave has moved to the destination, or is moving. While the front has rules, it also stores in [Proxy.Uses] which topics
+// and groups its clients use. r may be nil. SetRules does not block.
 func (f *Front) SetRules(r *waves.Rules) {
 	if !reflect.DeepEqual(r, f.rules.Load()) {
 		f.rules.Store(r)
@@ -24,16 +24,16 @@ func (f *Front) SetRules(r *waves.Rules) {
 // Uses returns the table in which the fronts store which topics, groups and transactional ids their clients use.
 func (p *Proxy) Uses() *waves.Table { return &p.uses }
 
-// settleState is the state of one connection during [Front.Settle], which waits until the source has handled the writes that were already
-// passed on.
+// settleState is one connection's progress during a call of [Front.Settle]. Before a wave's topics leave the source, that call waits until
+// the source has handled the writes that the front had already passed on.
 type settleState struct {
 	round  int64 // the newest call of Settle for which the session's open writes were marked
 	paused bool  // the client's next request waits until the open writes can be marked
 }
 
-// Settle waits for the writes that the front had accepted before the call, and that may touch a topic or group which the front's rules
-// close. It returns nil once the source has handled them all. Unlike Fence, it makes a client wait only until the request that the client
-// is sending has been passed on.
+// Settle waits for earlier writes to the topics and groups that the front's rules now refuse (SetRules). It covers each write that the
+// front had accepted before the call and that may touch one of them. It returns nil once the source has handled them all. Unlike Fence,
+// Settle delays a client only until the client's current request has been passed on.
 func (f *Front) Settle(ctx context.Context) error {
 	if err := f.settleLock.Acquire(ctx); err != nil {
 		return err
@@ -49,7 +49,7 @@ func (f *Front) Settle(ctx context.Context) error {
 				}
 			})
 			for _, of := range l.orphans {
-				if of == f && !f.showsDestination() {
+				if of == f && !f.routesToDestination() {
 					n++
 				}
 			}
@@ -65,8 +65,8 @@ func (f *Front) Settle(ctx context.Context) error {
 	}
 }
 
-// hasUnsettledWrites reports whether the broker may still handle a write that the session had accepted when this call of Settle first
-// reached it. round identifies the call of Settle, and over says that the call has run out of time.
+// hasUnsettledWrites reports whether Settle must still wait for a write of this session. Only the writes count that the session had
+// accepted when this call of Settle first checked it. round identifies the call of Settle, and over says that the call has run out of time.
 func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 	s.enter()
 	defer s.leave()
@@ -83,8 +83,8 @@ func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 		sending := s.req.midFrame() || s.inflight.newestIsAcks0
 		r := &s.req
 		if noMovingTopic {
-			// The session writes no topic that is leaving the source, and the rules will refuse such a topic in the rest of a Produce. So
-			// Settle waits only for a half-read request of another API.
+			// The session has written to no topic that is leaving the source. If the rest of a half-read Produce names such a topic, the
+			// front's rules refuse it. So Settle waits only for a half-read request of another API.
 			streamsOther := r.left > 0 && !r.isProduce
 			buffersOther := r.size > 0 && r.head.key != protocol.KeyProduce
 			sending = streamsOther || buffersOther
@@ -105,8 +105,8 @@ func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 		for a := range s.inflight.all {
 			// Settle waits for the response to each write. A Produce with acks=0 gets none, so Settle waits for the response to the next
 			// request instead.
-			provesProduce := a.afterAcks0 && !noMovingTopic
-			a.settleWaits = provesProduce || counts(a.key)
+			confirmsProduce := a.afterAcks0 && !noMovingTopic
+			a.settleWaits = confirmsProduce || counts(a.key)
 		}
 	}
 	for a := range s.inflight.all {
@@ -117,8 +117,8 @@ func (s *session) hasUnsettledWrites(round int64, over bool) bool {
 	return false
 }
 
-// writesNoMovingTopic reports whether the session is known to have written no topic that is leaving the source. The switch of those topics
-// then need not wait for the session's records, which may take long, as under a quota.
+// writesNoMovingTopic reports whether it is certain that the session has written only to topics that stay on the source. A switch of other
+// topics then need not wait for the session's writes, which a quota may delay for long.
 func (s *session) writesNoMovingTopic() bool {
 	r := s.rules()
 	w := &s.frontState.usage
@@ -131,8 +131,8 @@ func (s *session) writesNoMovingTopic() bool {
 	return noMovingTopics(r, w.facts) && noMovingTopics(r, w.unconfirmed)
 }
 
-// noMovingTopics reports whether facts, which say what a client has done, contain no write to a topic that is leaving the source. A session
-// keeps at most sessionFacts of them, so the result for a full set is false.
+// noMovingTopics reports whether a client has written only to topics that stay on the source. facts lists the client's uses of topics and
+// groups. A session remembers at most sessionFacts uses, so a full set may be incomplete, and the result is then false.
 func noMovingTopics(r *waves.Rules, facts map[waves.Fact]struct{}) bool {
 	if len(facts) >= sessionFacts {
 		return false
@@ -178,11 +178,13 @@ func (s *session) withholdsRecords(key int16) bool {
 		// The records come from the destination, so they are not ahead of the copy.
 		return false
 	}
-	// The front makes requests wait for a switch (levelShut), or it has moved to the other cluster before this connection.
+	// A switch is making the front's requests wait (levelShut), or the front has already changed clusters and this connection has not moved
+	// yet.
 	return g.level == levelShut || g.route != s.route
 }
 
-// withholdRecords has the response to the Fetch a replaced with one without records. The response must not have begun to stream.
+// withholdRecords arranges that the client gets a response without records for the Fetch request a. The broker's response must not have
+// begun to stream.
 func (s *session) withholdRecords(a *inflightRequest) {
 	version := a.version
 	a.kind = respRewrite

@@ -15,17 +15,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/guard"
 )
 
-// A front with rules (SetRules) stores which topics and groups each client uses. Package guard reads the topics of every Produce anyway. Of
-// the other requests, only a sample is buffered. That is enough because a client repeats its requests, and a request with a new name mostly
-// has a new size.
+// A front with rules (SetRules) stores which topics and groups each client uses. The topics of every Produce are known, because package
+// guard reads them anyway. Of the other requests, only a sample is buffered and read. A sample is enough because a client repeats its
+// requests, and a request for another topic or group usually has another size.
 
-// usageState holds the topics, groups and transactional ids that the client of one connection has used, and the state of the sampling that
-// finds them. Waves need this to decide what must move together, and which writes a switch must wait for.
+// usageState lists the topics, groups and transactional ids that the client of one connection has used. It also holds the state of the
+// sampling of requests that finds them. Lockstep uses the list to decide what must move together in a wave, and which writes a switch must
+// wait for.
 type usageState struct {
 	rules   *waves.Rules // the rules that applied when the client last sent a full Fetch, which lists all its topics
 	facts   map[waves.Fact]struct{}
 	renewed time.Time
-	missed  bool // a Produce that passed without rules may be under way, so facts may lack its topics
+	missed  bool // a Produce that passed while the front had no rules may still be open, and its topics may be missing from facts
 	// unconfirmed has the topics of writes that the broker has not authorised yet. They don't count as used by any wave, but a switch must
 	// wait for these writes.
 	unconfirmed map[waves.Fact]struct{}
@@ -63,8 +64,9 @@ func (s *session) rules() *waves.Rules {
 	return nil
 }
 
-// Closed returns the rules that close topics and groups on the source, if the session is connected to the source. Otherwise it returns nil.
-func (s *session) Closed() *waves.Rules {
+// ClosedRules returns the rules that say which topics and groups are refused on the source, because they are moving or have moved. It
+// returns nil unless the session is connected to the source.
+func (s *session) ClosedRules() *waves.Rules {
 	if s.route.side != epoch.SideSource {
 		return nil
 	}
@@ -72,16 +74,16 @@ func (s *session) Closed() *waves.Rules {
 }
 
 // ClosedRules implements [guard.Exchange].
-func (x *exchange) ClosedRules() *waves.Rules { return x.s.Closed() }
+func (x *exchange) ClosedRules() *waves.Rules { return x.s.ClosedRules() }
 
-// configureGuard prepares the guard p for reading a Produce. It sets the session as the receiver of the request's topics, and sets which
-// topics are closed.
+// configureGuard prepares the scanner p for reading a Produce. The scanner reports the request's topics to the session, and refuses topics
+// that are leaving or have left the source.
 func (s *session) configureGuard(p *guard.ProduceScanner) {
 	p.Writer = s
 	p.Usage = nil
 	p.Closed = nil
 	if s.rules() != nil {
-		p.Closed = s.Closed()
+		p.Closed = s.ClosedRules()
 		p.Usage = s
 	} else {
 		s.frontState.usage.missed = true
@@ -96,9 +98,9 @@ func (s *session) Tracked(kind waves.Kind, byID bool, name []byte) bool {
 	return s.writesToCopy(waves.Fact{Kind: kind, ByID: byID, Name: string(name)})
 }
 
-// recordIfAllowed returns a response edit that stores the request's uses of topics and groups (facts), if the broker has authorised them.
-// It returns nil if none of the uses is new. Without the broker's authorisation, anybody could delay a switch, or close a group on the
-// source, just by naming it in a request.
+// recordIfAllowed returns a function to apply to the response. That function stores the request's uses of topics and groups (facts), but
+// only those that the broker has authorised. Otherwise anybody could delay a switch, or get a group refused on the source, just by naming
+// it in a request. recordIfAllowed returns nil if none of the uses is new.
 func (s *session) recordIfAllowed(key, version int16, facts []waves.Fact) moved.Edit {
 	facts = slices.DeleteFunc(facts, func(f waves.Fact) bool {
 		_, known := s.frontState.usage.facts[f]
@@ -172,7 +174,8 @@ func (s *session) needsUsage(h requestHead) bool {
 	closed := s.route.side == epoch.SideSource && len(r.Topics)+len(r.Groups) > 0
 	switch {
 	case h.key == protocol.KeyFetch && w.rules != r:
-		// The client's fetch session may hold topics that were not seen under these rules.
+		// The front's rules have changed since the client's last full Fetch. So the fetch session may hold topics that the front has not
+		// checked.
 		return true
 	case h.key == protocol.KeyShareFetch:
 		// The front must know all topics of a share session, so it reads each of the session's requests.
@@ -181,10 +184,10 @@ func (s *session) needsUsage(h requestHead) bool {
 		// The request may be about a topic or a group that is in use on the other cluster.
 		return true
 	case h.key != protocol.KeyFetch && h.key != protocol.KeyInitProducerID && !guard.IsMemberAPI(h.key):
-		// Such a request matters only if it may change a topic that is closed on the source.
+		// Such a request matters only if it may change a topic that is leaving or has left the source.
 		return closed && guard.ChangesTopics(h.key)
 	}
-	// While nothing is closed, a sample of the requests is enough to learn what the client uses.
+	// While no topic or group is refused on the source, a sample of the requests is enough to learn what the client uses.
 	return closed || w.wantsSample(h, s.lastActive)
 }
 
@@ -220,7 +223,7 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 		w.sample = append(w.sample, requestShape{h.key, int32(h.size)})
 	}
 	body := x.frame[x.hdr.HeaderLen:]
-	closed := s.Closed()
+	closed := s.ClosedRules()
 	if h.key == protocol.KeyFetch {
 		s.readFetchUsage(x, body, r)
 		return
@@ -231,7 +234,7 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 	}
 	if h.key == protocol.KeyListOffsets {
 		x.guarded = true
-		x.amend = s.refuseOffsetsInFence(h.version)
+		x.responseEdit = s.refuseOffsetsInFence(h.version)
 		return
 	}
 	group, transaction := guard.GroupAndTxnID(x.hdr, body)
@@ -243,11 +246,11 @@ func (s *session) readUsage(x *exchange, h requestHead) {
 		x.guarded = true
 	}
 	facts := []waves.Fact{{Kind: waves.Transacts, Name: string(transaction)}, {Kind: waves.Joins, Name: string(group)}}
-	x.amend = s.recordIfAllowed(h.key, h.version, slices.DeleteFunc(facts, func(f waves.Fact) bool { return f.Name == "" }))
+	x.responseEdit = s.recordIfAllowed(h.key, h.version, slices.DeleteFunc(facts, func(f waves.Fact) bool { return f.Name == "" }))
 }
 
-// readFetchUsage reads which topics a Fetch uses. It ends a fetch session that may contain topics which were not seen under the rules r.
-// The client then sends a full Fetch with all its topics.
+// readFetchUsage reads which topics a Fetch uses. If the fetch session may contain topics that were not checked against the rules r,
+// readFetchUsage ends that session. The client then sends a full Fetch, which lists all its topics.
 func (s *session) readFetchUsage(x *exchange, body []byte, r *waves.Rules) {
 	var q protocol.FetchRequest
 	if q.Decode(x.hdr.Version, body) != nil {
@@ -262,7 +265,7 @@ func (s *session) readFetchUsage(x *exchange, body []byte, r *waves.Rules) {
 		facts = append(facts, waves.Fact{Kind: kind, ByID: t.Name == "", Name: cmp.Or(t.Name, string(t.ID[:]))})
 	}
 	refused := slices.ContainsFunc(q.Topics, func(t protocol.FetchRequestTopic) bool {
-		_, c, _ := s.Closed().Topic(t.Name, t.ID)
+		_, c, _ := s.ClosedRules().Topic(t.Name, t.ID)
 		return c.Moved
 	})
 	w := &s.frontState.usage
@@ -273,7 +276,7 @@ func (s *session) readFetchUsage(x *exchange, body []byte, r *waves.Rules) {
 		x.localResponse = noFetchSession(x.hdr.Version)
 		return
 	}
-	x.amend = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
+	x.responseEdit = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
 }
 
 // readShareFetchUsage reads which topics a ShareFetch uses. It ends the share session only if the session's topics are unknown or one of
@@ -296,7 +299,7 @@ func (s *session) readShareFetchUsage(x *exchange, body []byte) {
 	}
 	refused := false
 	for id := range w.shares {
-		_, c, _ := s.Closed().Topic("", id)
+		_, c, _ := s.ClosedRules().Topic("", id)
 		refused = refused || c.Moved
 	}
 	if q.ShareSessionEpoch == 0 {
@@ -305,5 +308,5 @@ func (s *session) readShareFetchUsage(x *exchange, body []byte) {
 		x.localResponse = (&kmsg.ShareFetchResponse{Version: q.Version, ErrorCode: kerr.ShareSessionNotFound.Code}).AppendTo(nil)
 		return
 	}
-	x.amend = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
+	x.responseEdit = s.recordIfAllowed(x.hdr.Key, x.hdr.Version, facts)
 }

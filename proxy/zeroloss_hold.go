@@ -16,17 +16,17 @@ import (
 // With zero loss, a front shows a client an offset only when the other cluster has that offset too. Requests go on streaming, and only
 // their responses are held. Later responses queue behind a held response, and a connection that closes discards them all.
 
-// Protect turns on zero loss for the clients of one side. g decides when their held responses are released. Protect must be called before
-// the first Open.
+// Protect turns on zero loss for the clients of the source or of the destination. g decides when their held responses are released. Protect
+// must be called before the first Open.
 func (f *Front) Protect(side epoch.Side, g zeroloss.ReleasePolicy) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.policies[side] = g
 	if f.ledgerOf(side).handlers != nil {
-		f.ledgerOf(side).handlers.Protect(g)
+		f.ledgerOf(side).handlers.SetReleasePolicy(g)
 	}
 	if d, ok := g.(zeroloss.TxnRecorder); ok {
-		f.ledgerOf(side.Other()).handlers.UseDecider(d)
+		f.ledgerOf(side.Other()).handlers.UseTxnRecorder(d)
 	}
 }
 
@@ -64,7 +64,8 @@ type heldResponse struct {
 	behind       []byte    // the following responses, which wait only to keep the order
 }
 
-// journalPosition returns how far the session's release policy has read the zero-loss journal, or 0 without a policy.
+// journalPosition returns how far the front has read the zero-loss journal, a topic on the other cluster. It returns 0 if zero loss doesn't
+// protect the session.
 func (s *session) journalPosition() int64 {
 	if s.route == nil || s.route.policy == nil {
 		return 0
@@ -72,9 +73,9 @@ func (s *session) journalPosition() int64 {
 	return s.route.policy.Position()
 }
 
-// mayHold reports whether the response to a request may have to be held for zero loss. The route's release policy must then check whether
-// the other cluster has the response's records. mayHold is called when the response begins, so that a policy that has just become active
-// misses no response.
+// mayHold reports whether the response to a request may have to be held for zero loss. The front must then check whether the other cluster
+// has the response's records. mayHold is called when the response begins rather than at the request, so that no response is missed if zero
+// loss was turned on meanwhile.
 func (s *session) mayHold(key int16) bool {
 	if s.route == nil || s.route.policy == nil {
 		// The session has no cluster yet, or zero_loss doesn't protect the clients of its cluster.
@@ -103,9 +104,10 @@ func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
 		return
 	}
 
-	// A response passes if the other cluster has all its records. But the response to an idempotent Produce (with q.Headers) joins the
-	// queue if an earlier response is held. The producer may time out on it and reuse the sequence numbers, so reportOverdue must find its
-	// batches in the queue. Otherwise new records would be acknowledged that the broker drops as duplicates (Z16).
+	// A response passes if the other cluster has all its records. The exception is the response to an idempotent Produce (with q.Headers),
+	// which joins the queue if an earlier response is held. Its producer may time out and reuse the sequence numbers for new records. The
+	// broker would drop those as duplicates, and the client would get an acknowledgement for them. To prevent that, reportOverdue must find
+	// the batches in the queue (Z16).
 	if a.Passes() && (len(q.Headers) == 0 || len(s.held.list) == 0) {
 		pieces = s.safeResponse(&a, pieces[0], body)
 		if pieces != nil {
@@ -168,9 +170,9 @@ func (s *session) holdsTooMuch() bool {
 	return s.held.bytes > 0 && s.held.bytes > s.p.budget.highWater(s.p.limits().ClientOutboundMax)
 }
 
-// muteAfter is how long a connection's later requests go on streaming while a response is held. After that they wait, as they would at a
-// broker that has not responded yet. The limit is needed because each write that is appended during a hold may time out and be sent again.
-// It is not zero, because one request at a time would be slow between distant clusters.
+// muteAfter is how long a connection's later requests still go to the broker while a response is held. After that they wait, as they would
+// at a broker that has not responded yet. The limit is needed because each write that is appended during a hold may time out and be sent
+// again. The limit is not zero, because one request at a time would be slow between distant clusters.
 const muteAfter = 500 * time.Millisecond
 
 // muted reports whether the client's next request must wait for a held response.
@@ -203,20 +205,22 @@ func (q *heldResponses) hasTimeLeft() bool {
 	return a.due.After(time.Now())
 }
 
-// reportOverdue reports all writes in the queue to the release policy, because their producers may time out on them.
+// reportOverdue reports the batches of all held Produce responses to zero loss as overdue. Their producers may time out on them, and reuse
+// their sequence numbers.
 func (q *heldResponses) reportOverdue() {
 	for _, a := range q.list {
 		a.MarkOverdue(a.body)
 	}
 }
 
-// scheduleRelease makes sure that a timer fires when the first held response becomes overdue, and at its deadline.
+// scheduleRelease makes sure that a timer fires at two times for the first held response: when its producer may have timed out
+// (overdue.After), and at its deadline.
 func (s *session) scheduleRelease() {
 	q := &s.held
 	due := q.due()
 	if late := q.list[0].arrivedAt.Add(overdue.After); !late.After(time.Now()) {
-		// A producer may now take its appended batch for failed, and reuse the sequence numbers for new records. The broker would drop
-		// those records as duplicates. The release policy needs the batch, so that it doesn't acknowledge them (Z16).
+		// A producer may now take its appended batch for failed, and reuse the sequence numbers for new records. The broker would drop the
+		// new records as duplicates. So the batch is reported to zero loss, which then keeps the new records from being acknowledged (Z16).
 		q.reportOverdue()
 	} else if late.Before(due) {
 		due = late

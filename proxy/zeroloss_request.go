@@ -18,8 +18,8 @@ func (s *session) neededByZeroLoss(key int16) bool {
 		return s.route.policy != nil && s.route.policy.Stalled()
 	}
 	if key == protocol.KeyEndTxn {
-		// The transaction may have a batch whose response was held for too long, so the release policy must learn of the transaction's end
-		// (Z16).
+		// The transaction may have a batch whose response was held so long that the producer may have timed out. Zero loss tracks such
+		// batches, and must learn when their transaction ends (Z16).
 		return s.mayHold(protocol.KeyProduce) && !s.route.policy.Overdue().Empty()
 	}
 	return held.NeedsRequestBody(key) && s.mayHold(key)
@@ -40,8 +40,8 @@ func (x *exchange) holdRequest(since int64) held.Request {
 	return q
 }
 
-// OnWithheld implements [virtual.Withholder]. It returns false in a second session (dialThrough), because the client's own session has the
-// release policy.
+// OnWithheld implements [virtual.Withholder]. It returns false if this session holds no responses for zero loss. That is so for a session
+// that only relays another session's requests (dialThrough), because the other session holds them.
 func (x *exchange) OnWithheld(f func(held.Withheld)) bool {
 	x.withheld = f
 	return x.s.route.policy != nil
@@ -80,11 +80,11 @@ func (x *exchange) readHeaders() {
 	}
 }
 
-// reportTxnEnd has the response to an EndTxn reported to the release policy, if the transaction may have a batch whose response was held
-// for too long.
+// reportTxnEnd arranges for the response to an EndTxn to be reported to zero loss. It does so only if the transaction may have a batch
+// whose response was held so long that the producer may have timed out.
 func (x *exchange) reportTxnEnd() {
 	if x.hdr.Key == protocol.KeyEndTxn && x.s.neededByZeroLoss(x.hdr.Key) {
-		x.amend = x.amend.Then(held.ObserveEndTxn(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
+		x.responseEdit = x.responseEdit.Then(held.ObserveEndTxn(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]))
 	}
 }
 
@@ -96,7 +96,7 @@ func (x *exchange) refuseStalled() {
 	}
 	if body, edit := held.Refuse(x.s.route.policy, x.hdr.Version, x.frame[x.hdr.HeaderLen:]); body != nil {
 		x.replace(body)
-		x.amend = edit.Then(x.amend)
+		x.responseEdit = edit.Then(x.responseEdit)
 	}
 }
 
@@ -107,8 +107,8 @@ const (
 	acks0Topics = 1024
 )
 
-// acks0Reports lists the topics for which one connection has lately reported writes with acks=0, which zero loss can't protect. It keeps
-// the connection from reporting a topic more than once in a period.
+// acks0Reports is the set of topics to which one connection has lately written with acks=0. Zero loss can't protect such writes, so the
+// front reports them. The set keeps a topic from being reported more than once in a period.
 type acks0Reports struct {
 	period   time.Time
 	reported map[string]bool

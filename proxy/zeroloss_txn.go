@@ -18,11 +18,11 @@ import (
 
 // If zero_loss protects transactions, a failover reads their outcomes from the zero-loss journal, a topic on the other cluster. A
 // transaction's offsets and outcome are written to the journal before the client gets the response. The intent to end a transaction is
-// written before the coordinator gets the EndTxn (Z10). These writes happen as the request leaves for the broker, after the handlers have
-// put the brokers' producer id into it.
+// written before the coordinator gets the EndTxn (Z10). The journal is written only after the request handlers have run, so it gets the
+// producer id that the brokers use.
 
-// decider returns the writer of the zero-loss journal if a request with this key must be written to the journal, and otherwise nil.
-func (s *session) decider(key int16) zeroloss.TxnRecorder {
+// txnRecorder returns the writer of the zero-loss journal if a request with this key must be written to the journal, and otherwise nil.
+func (s *session) txnRecorder(key int16) zeroloss.TxnRecorder {
 	if key != protocol.KeyEndTxn && key != protocol.KeyTxnOffsetCommit {
 		return nil
 	}
@@ -33,27 +33,28 @@ func (s *session) decider(key int16) zeroloss.TxnRecorder {
 }
 
 const (
-	// sendLimit is how long after its arrival a request may still be sent to the broker. It is below the default time after which any
-	// client library times a request out and sends it again.
+	// sendLimit is how long after its arrival a request may still be sent to the broker. It is shorter than the default request timeout of
+	// every client library, so the client has not yet sent the request again.
 	sendLimit = 9 * time.Second
-	// journalLimit is how long a request may wait for the zero-loss journal. It is above the clients' default timeouts. A coordinator whose
-	// follower lags lets its clients time out too, and kafkajs never repeats an EndTxn.
+	// journalLimit is how long a request may wait for the write to the zero-loss journal. It is longer than the clients' default timeouts,
+	// so clients time out before they get an error. They do the same at a coordinator whose follower lags. An earlier error would be worse,
+	// because kafkajs never repeats an EndTxn.
 	journalLimit = time.Minute
-	// overtakenAfter is how soon a client whose connection was reset may have sent a request again, and begun its next transaction. The
-	// front may not have noticed the reset.
+	// overtakenAfter is the age from which a request may be obsolete. By then, a client whose connection was reset may have repeated the
+	// request elsewhere, and begun its next transaction. The front may not have noticed the reset.
 	overtakenAfter = 100 * time.Millisecond
 )
 
 // journalledRequest is the state of one EndTxn or TxnOffsetCommit whose transaction zero loss protects. It sends the request to the broker,
 // and writes the result to the journal topic on the other cluster before the client gets the response.
 type journalledRequest struct {
-	x         *exchange
-	version   int16
-	body      []byte
-	asked     bool // a handler has created the request, rather than the client
-	done      func(response []byte, err error)
-	due       time.Time // until when the request may be sent to the broker
-	arrivedAt time.Time
+	x           *exchange
+	version     int16
+	body        []byte
+	fromHandler bool // a handler has created the request, rather than the client
+	done        func(response []byte, err error)
+	due         time.Time // until when the request may be sent to the broker
+	arrivedAt   time.Time
 	// txnStart is the start time of the transaction that was open when the request arrived. It is 0 until that is known, and -1 if no
 	// transaction was open.
 	txnStart int64
@@ -65,8 +66,8 @@ type journalledRequest struct {
 
 // sendJournalled sends the exchange's request to the broker, and writes the result to the zero-loss journal. done gets the broker's
 // response, or an error after which clients try again.
-func (x *exchange) sendJournalled(version int16, bufs [][]byte, asked bool, done func([]byte, error)) {
-	r := &journalledRequest{x: x, version: version, body: bytes.Join(bufs, nil), asked: asked, done: done}
+func (x *exchange) sendJournalled(version int16, bufs [][]byte, fromHandler bool, done func([]byte, error)) {
+	r := &journalledRequest{x: x, version: version, body: bytes.Join(bufs, nil), fromHandler: fromHandler, done: done}
 	r.arrivedAt = time.Now()
 	r.due = time.Now().Add(sendLimit)
 	q := kmsg.RequestForKey(x.hdr.Key)
@@ -95,16 +96,18 @@ func (x *exchange) forwardJournalled() {
 }
 
 // try makes one attempt to send the request. For an EndTxn, it first requests the transaction's partitions from the coordinator, and writes
-// the intent to end the transaction to the journal. The client's ACLs allow that request, because they allow ending the transaction.
+// the intent to end the transaction to the zero-loss journal. A client that may end a transaction also has the right to request its
+// partitions.
 func (r *journalledRequest) try() {
 	if r.end == nil {
-		// A TxnOffsetCommit needs no intent in the journal. Its offsets are written once the broker has accepted them.
+		// Only an EndTxn is announced in the journal beforehand. The offsets of a TxnOffsetCommit are written once the broker has accepted
+		// them.
 		r.send()
 		return
 	}
 
 	intent := r.step
-	intent.Since = r.x.decider.Position()
+	intent.Since = r.x.txnRecorder.Position()
 	intent.Intent = true
 	r.ifOpen(func(partitions []partkey.Key) {
 		intent.Partitions = partitions
@@ -185,8 +188,8 @@ func (r *journalledRequest) send() {
 		return
 	}
 	step := r.step
-	step.Since = r.x.decider.Position()
-	r.x.askFrame(r.x.hdr.Key, r.version, [][]byte{slices.Clone(r.body)}, r.asked, func(response []byte, err error) {
+	step.Since = r.x.txnRecorder.Position()
+	r.x.sendToBroker(r.x.hdr.Key, r.version, [][]byte{slices.Clone(r.body)}, r.fromHandler, func(response []byte, err error) {
 		if err == nil {
 			err = r.addAccepted(&step, response)
 			if err != nil {
@@ -206,7 +209,8 @@ func (r *journalledRequest) send() {
 	})
 }
 
-// addAccepted adds to the journal entry step the outcome or the offsets that the broker has accepted.
+// addAccepted adds what the broker's response has accepted to step, an entry for the zero-loss journal: the transaction's outcome, or the
+// committed offsets.
 func (r *journalledRequest) addAccepted(step *zeroloss.TxnStep, response []byte) error {
 	a := kmsg.ResponseForKey(r.x.hdr.Key)
 	if err := protocol.DecodeBody(r.version, response, a); err != nil {
@@ -226,22 +230,21 @@ func (r *journalledRequest) addAccepted(step *zeroloss.TxnStep, response []byte)
 }
 
 // acceptedOffsets returns the request's last offset for each partition that the response does not refuse.
-// +accepted/place place identifies one partition in a TxnOffsetCommit, to match the request's partitions with those of the response.
 func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResponse) (offsets []zeroloss.GroupOffset) {
-	type place struct {
+	type topicPartition struct {
 		topic     string
 		id        [16]byte
 		partition int32
 	}
-	done := map[place]bool{}
+	done := map[topicPartition]bool{}
 	for _, t := range a.Topics {
 		for _, p := range t.Partitions {
-			done[place{t.Topic, t.TopicID, p.Partition}] = p.ErrorCode != 0
+			done[topicPartition{t.Topic, t.TopicID, p.Partition}] = p.ErrorCode != 0
 		}
 	}
 	for _, t := range slices.Backward(q.Topics) {
 		for _, p := range slices.Backward(t.Partitions) {
-			if at := (place{t.Topic, t.TopicID, p.Partition}); !done[at] {
+			if at := (topicPartition{t.Topic, t.TopicID, p.Partition}); !done[at] {
 				o := zeroloss.GroupOffset{Group: q.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition, Offset: p.Offset}
 				if p.Metadata != nil {
 					o.Metadata = *p.Metadata
@@ -254,10 +257,10 @@ func acceptedOffsets(q *kmsg.TxnOffsetCommitRequest, a *kmsg.TxnOffsetCommitResp
 	return offsets
 }
 
-// writeStep writes step to the zero-loss journal. It calls then on the event loop once the journal has the step, or the hold is lifted. If
-// neither happens, writeStep tries the request again while there is time.
+// writeStep writes step to the zero-loss journal. Once the journal has the step or the hold is lifted, writeStep calls the function then on
+// the event loop. If neither happens, writeStep tries the request again while there is time.
 func (r *journalledRequest) writeStep(step zeroloss.TxnStep, then func()) {
-	x, d := r.x, r.x.decider
+	x, d := r.x, r.x.txnRecorder
 	started := x.s.p.background(func(ctx context.Context) {
 		ctx, cancel := context.WithDeadline(ctx, r.arrivedAt.Add(journalLimit))
 		defer cancel()
@@ -272,7 +275,7 @@ func (r *journalledRequest) writeStep(step zeroloss.TxnStep, then func()) {
 			// The journal has not accepted the step, and there is still time to send the request to the broker again.
 			x.Post(r.try)
 		default:
-			// A coordinator whose follower lags returns the same error.
+			// The time is up. The client gets the error that a coordinator returns when its follower lags.
 			x.Post(func() { r.refuse(kerr.CoordinatorNotAvailable.Code) })
 		}
 	})

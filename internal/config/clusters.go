@@ -197,19 +197,20 @@ func (c *Config) checkClusters(bad reportFunc) bool {
 	if !first.ReadOnly {
 		return true
 	}
-	fits := c.checkReadOnly(bad)
+	valid := c.checkReadOnly(bad)
 	names := c.ClusterNames()
 	c.Clusters = nil
 	c.oneWayNames = names
-	return fits
+	return valid
 }
 
-// checkReadOnly is called if the first cluster is read_only. It reports each key that needs a ledger on both clusters. It returns false if
-// there is such a key, because the later checks would advise the user on how to complete a key that can't be used.
-func (c *Config) checkReadOnly(report reportFunc) (fits bool) {
-	fits, first := true, c.Clusters[0]
+// checkReadOnly is called if the first cluster is read_only, and so has no ledger. It reports each key that needs a ledger on both
+// clusters, and returns false if there is such a key. The caller then skips the later checks, which would give advice on completing a key
+// that can't be used.
+func (c *Config) checkReadOnly(report reportFunc) (valid bool) {
+	valid, first := true, c.Clusters[0]
 	bad := func(key, text string) {
-		fits = false
+		valid = false
 		report(key, "%s, but cluster %s is read_only: remove one of the two keys", text, first.Name)
 	}
 	if first.LedgerReplicationFactor != 0 {
@@ -228,7 +229,7 @@ func (c *Config) checkReadOnly(report reportFunc) (fits bool) {
 	if len(c.Mirrors[0].ZeroLoss.ProtectedTopics()) > 0 {
 		bad("mirrors[0].zero_loss", "needs a ledger on both clusters")
 	}
-	return fits
+	return valid
 }
 
 // checkSite returns an error if instance.site is set and is not the name of a cluster that Lockstep mirrors into.
@@ -239,9 +240,11 @@ func (c *Config) checkSite() (err error) {
 	return err
 }
 
-// machineID builds an instance id from the site and the host name, because the instances of both sites share one configuration file. It
-// returns "" if the host name is empty or generic, such as localhost. Two instances could then get the same id, and a switch would mistake
-// one instance's acknowledgement for that of both.
+// machineID builds a default instance id from the site and the host name. The id can't come from the configuration file, because all
+// instances share that file.
+//
+// machineID returns "" if the host name is empty or generic, such as localhost. Such a name could give two instances the same id, and a
+// switch would then take one instance's acknowledgement for that of both.
 func machineID(site, host string) string {
 	if short, _, _ := strings.Cut(host, "."); short == "" || short == "localhost" || short == "(none)" {
 		return ""

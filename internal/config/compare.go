@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Reloadable reports whether a change of a key (as [Changes] names it) takes
-// effect without a restart.
+// Reloadable reports whether a change of a configuration key takes effect without a restart of the process. The key is given in the form
+// that [Changes] returns.
 func Reloadable(key string) bool {
 	return key == "log.level" || strings.HasPrefix(key, "limits.") || strings.HasPrefix(key, "mirrors[")
 }
@@ -46,7 +46,8 @@ func (c *Config) WithReloadable(next *Config) *Config {
 		out.Mirrors = c.Mirrors // The running fronts refer to the old mirrors.
 	case c.HasClusterNames():
 		out.Mirrors = slices.Clone(next.Mirrors)
-		out.Mirrors[0].Source = c.Mirrors[0].Source // The source is one of the clusters, and a reload can't change the clusters.
+		// The mirror's source is derived from the key clusters, which a reload can't change.
+		out.Mirrors[0].Source = c.Mirrors[0].Source
 	}
 	return &out
 }
@@ -67,8 +68,8 @@ func clusterSetupDiffers(a, b *Config) bool {
 	return a.HasClusterNames() && a.Mirrors[0].Name != b.Mirrors[0].Name
 }
 
-// Changes returns the keys in which two configurations differ, in the order of the reference. It identifies mirrors by
-// name, as in mirrors[dc1].acks. An added or removed mirror yields the single key mirrors[dc1].
+// Changes returns the keys in which two configurations differ, in the order of docs/reference/config.md. It identifies mirrors by name, as
+// in mirrors[dc1].acks. An added or removed mirror yields the single key mirrors[dc1].
 func Changes(a, b *Config) []string {
 	var keys []string
 	if clusterSetupDiffers(a, b) {

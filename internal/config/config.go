@@ -1,14 +1,13 @@
-// Package config reads Lockstep's configuration from one strict YAML file. config.go has the types, the defaults and
-// the texts of the reference. load.go reads and checks a file, and `make docs` generates docs/reference/config.md from the
-// field tags.
+// Package config reads Lockstep's configuration from one YAML file, and rejects unknown keys. config.go has the types, their defaults, and
+// the field tags from which `make docs` generates docs/reference/config.md. load.go reads and validates a file.
 package config
 
 import "time"
 
 // Config is the content of Lockstep's YAML configuration file. [Default] returns the defaults.
 //
-// In Config and the types of its fields, the tag "yaml" gives a field's key, the tag "also" lists other names for that key, and the tag
-// "doc" is the key's text in the reference.
+// The fields of Config and of its nested types have up to three tags. "yaml" gives the field's key, "also" lists other names for that key,
+// and "doc" describes the key for docs/reference/config.md.
 type Config struct {
 	Listeners   []Listener  `yaml:"listeners" doc:"Where clients connect; [listeners.md](../how-to/listeners.md) has examples."`
 	Clusters    []Cluster   `yaml:"clusters" doc:"The two clusters, first the one that has the clients at the beginning. At the end of a migration, one is left and no mirror."`
@@ -20,10 +19,10 @@ type Config struct {
 	Limits      Limits      `yaml:"limits" doc:"Bounds on memory, connections and time."`
 	Log         Log         `yaml:"log" doc:"Logging, to standard error."`
 
-	// Load leaves Clusters empty unless Lockstep can mirror in both directions. The next two fields then keep the parts of the key clusters
-	// that fit into no other field.
-	// soleCluster is the only entry of the key clusters after a migration. It is set only if logins are swapped or a listener has the key
-	// "at".
+	// soleCluster is the only entry of the key clusters, if one cluster remains after a migration. It is set only if the cluster swaps
+	// logins or a listener has the key "at".
+	//
+	// soleCluster and oneWayNames are needed because Load leaves the field Clusters empty unless Lockstep can mirror in both directions.
 	soleCluster Cluster
 	oneWayNames [2]string // the names of the two clusters, if the first cluster is read_only
 }
@@ -66,14 +65,15 @@ type ListenerTLS struct {
 	CipherSuites []string   `yaml:"cipher_suites" doc:"Those of TLS 1.2, by their standard names. Default: Go's choice."`
 }
 
-// BrokerCertificate is the certificate that the proxy presents to brokers on behalf of clients.
+// BrokerCertificate is the configuration of one TLS client certificate, which Lockstep presents to the brokers on behalf of all clients of
+// a listener.
 type BrokerCertificate struct {
 	CertFile string `yaml:"cert_file" doc:"The certificate."`
 	KeyFile  string `yaml:"key_file" doc:"Its key."`
 }
 
-// Destination holds the addresses and the login with which Lockstep connects to the cluster that mirrors write into. The proxy serves
-// clients from this cluster.
+// Destination holds the addresses and the login with which Lockstep connects to the cluster that mirrors write into. A listener that is not
+// a front always passes its clients to this cluster.
 type Destination struct {
 	Bootstrap               []string `yaml:"bootstrap" doc:"host:port of some of its brokers."`
 	TLS                     TLS      `yaml:"tls" doc:"Its TLS."`
@@ -88,8 +88,8 @@ type Source struct {
 	SASL      SASL     `yaml:"sasl" doc:"Lockstep's login."`
 }
 
-// SourceAdmin holds the address and the token file for the admin API of another Lockstep installation, which is the proxy of a mirror's
-// source cluster.
+// SourceAdmin holds the settings for calling the admin API of another Lockstep installation: its address and a token file. That
+// installation is the proxy through which a mirror reads its source cluster.
 type SourceAdmin struct {
 	Address   string `yaml:"address" doc:"Its admin address, as host:port or as an http or https URL."`
 	TokenFile string `yaml:"token_file" doc:"File that holds its admin token."`

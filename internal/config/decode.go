@@ -12,9 +12,9 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// decoder converts the syntax tree of a YAML file into a Config or a UsersFile. It replaces the YAML library's decoder, which guesses a
-// value's type from its spelling, and so turns the user name 007 into "7". This decoder parses each value according to the type of its
-// field.
+// decoder converts the syntax tree of a YAML file into a Config or a UsersFile, and parses each value according to the type of its field.
+// The YAML library's own decoder is not used, because it guesses a value's type from its spelling. It would turn the user name 007 into
+// "7".
 type decoder struct {
 	anchors map[string]ast.Node
 	aliases map[*ast.AliasNode]ast.Node
@@ -24,8 +24,7 @@ type decoder struct {
 // maxSteps limits the decoder's work on a file whose aliases expand to very many values or refer to themselves.
 const maxSteps = 500_000
 
-// textParser is implemented by the types of settings that parse their own value from the text in the YAML file, such as sizes and
-// durations.
+// textParser is the interface of settings that parse their own value from the text in the YAML file, such as sizes and durations.
 type textParser interface{ parse(text string) error }
 
 // entry is one value of a YAML file, together with its key and its line number for error messages.
@@ -60,7 +59,7 @@ func decode[T Config | UsersFile](f *ast.File, c *T) error {
 	return d.decodeValue(entry{"file", nodeLine(body), body}, reflect.ValueOf(c).Elem())
 }
 
-// Visit binds each alias to the nearest anchor above it.
+// Visit implements [ast.Visitor]. It binds each YAML alias to the nearest preceding anchor with the same name.
 func (d *decoder) Visit(n ast.Node) ast.Visitor {
 	switch n := n.(type) {
 	case *ast.AnchorNode:
@@ -148,7 +147,7 @@ func (d *decoder) decodeList(e entry, v reflect.Value) error {
 			item.line = nodeLine(n)
 		case *string:
 			if t := n.GetToken(); t.Type == token.NullType && t.Value != "~" {
-				*item = t.Value // a topic may be called null
+				*item = t.Value // YAML reads the word null as no value, but in a list of strings it may be a topic's name.
 			}
 		}
 		if err := d.decodeValue(entry{e.key, nodeLine(n), n}, v.Index(i)); err != nil {

@@ -10,15 +10,15 @@ type SameOffsets struct {
 	RoomFor []string `yaml:"room_for" doc:"Expressions for topics that get room in any case."`
 }
 
-// CopyIsUnused reports whether a mirror's copy is only waiting for the switch of a migration. That is the case if no listener serves the
-// copy to clients before the switch, and nothing in the file indicates that the destination is a standby.
-//
-// The headlines in Lockstep's output assume a migration whenever same_offsets is set. CopyIsUnused is stricter, because its result allows
-// Lockstep to empty a copy. It also checks for a cluster named "standby", because that name is the only trace that `init --standby` leaves
-// in a file.
+// CopyIsUnused reports whether a mirror's copy is only waiting for the switch of a migration. If so, Lockstep may empty the copy. All of
+// these conditions must be met:
+//   - All listeners are fronts of the mirror, so no client reads the copy before the switch.
+//   - same_offsets is enabled. Elsewhere, Lockstep's output treats this condition alone as the sign of a migration.
+//   - zero_loss protects no topic.
+//   - No cluster is named "standby". That name is the only trace that `init --standby` leaves in a file.
 func (c *Config) CopyIsUnused(m *Mirror) bool {
-	shown := slices.ContainsFunc(c.Listeners, func(l Listener) bool { return l.FrontMirror != m.MirrorName() })
+	served := slices.ContainsFunc(c.Listeners, func(l Listener) bool { return l.FrontMirror != m.MirrorName() })
 	names := c.ClusterNames()
 	standby := !m.SameOffsets.Enabled || len(m.ZeroLoss.ProtectedTopics()) > 0 || slices.Contains(names[:], "standby")
-	return len(c.Listeners) > 0 && !shown && !standby
+	return len(c.Listeners) > 0 && !served && !standby
 }

@@ -14,7 +14,7 @@ const (
 	maxFileBytes = 1 << 20
 	// maxEntries limits the number of keys and list entries. It is enough to list about that many topics by name.
 	maxEntries = 20_000
-	maxDepth   = 32 // the deepest key has 5 levels
+	maxDepth   = 32 // The most deeply nested key of a valid file has only 5 levels.
 )
 
 // entryLimit is the maximum number of keys and list entries for one kind of YAML file, with the advice to print if a file has more.

@@ -171,8 +171,8 @@ func (l *Listener) checkConflicts(o *Listener, key, other string, bad reportFunc
 	a := l.portsForClients()
 	b := o.portsForClients()
 	sameHost := strings.EqualFold(l.AdvertisedHost, o.AdvertisedHost)
-	// The same port leads to different brokers if the two port ranges begin at different ports. It may also do so if the listeners are not
-	// fronts of the same mirror, because they can then pass clients to different clusters.
+	// Both listeners may advertise the same port for different brokers in two cases. Their port ranges may begin at different ports, which
+	// shifts the broker ids. Or they may differ in FrontMirror, and so pass clients to different clusters.
 	otherBrokers := a.First != b.First || l.FrontMirror != o.FrontMirror
 	if sameHost && otherBrokers && a.overlaps(b) {
 		bad(key, "shows some brokers at addresses where %s shows others (%s, ports %s and %s): an address must stand for one broker only",

@@ -288,7 +288,8 @@ const minConnectionAge = Duration(10 * time.Second)
 // maxWireSize is the largest size in bytes that Kafka's protocol can express.
 const maxWireSize = math.MaxInt32
 
-// maxBumpStep leaves room for two thousand failovers in an int32 leader epoch.
+// maxBumpStep is the largest value of bump_step, by which a failover raises the leader epoch. It leaves room for two thousand failovers in
+// an int32 epoch.
 const maxBumpStep = 1_000_000
 
 var mirrorName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)

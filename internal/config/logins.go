@@ -20,8 +20,8 @@ const (
 
 func (c *ClientLogins) parse(t string) error { return parseEnum(t, c, LoginsPass, LoginsSwap) }
 
-// BrokerListener is the setting that sends the clients of one Lockstep listener to a particular listener of a cluster's brokers. It gives
-// that broker listener's port, whether it uses TLS, and who verifies the logins.
+// BrokerListener is an entry of the key "at" in one of Lockstep's listeners. It selects the listener of a cluster's brokers to which
+// Lockstep passes the clients. It gives the port of the brokers' listener, whether that listener uses TLS, and who verifies the logins.
 type BrokerListener struct {
 	Port         int          `yaml:"port" doc:"Its port, on the host of each broker and bootstrap address. Default: that of the listener which Lockstep itself uses."`
 	Plaintext    bool         `yaml:"plaintext" doc:"It has no TLS, although the cluster's tls is enabled."`
@@ -29,8 +29,8 @@ type BrokerListener struct {
 }
 
 // LoginClusters returns the settings of the first and the second cluster, for handling clients' logins. If only one cluster remains after a
-// migration, it is returned as the second. Both are empty unless Lockstep can mirror in both directions, logins are swapped, or a listener
-// has the key "at".
+// migration, it is returned as the second. Both entries are filled in if Lockstep can mirror in both directions. Otherwise both are empty,
+// unless logins are swapped or a listener has the key "at".
 func (c *Config) LoginClusters() [2]Cluster {
 	if c.TwoWay() {
 		return [2]Cluster(c.Clusters)
@@ -43,8 +43,9 @@ func (l *Listener) Swaps(at Cluster) bool {
 	return cmp.Or(l.At[at.Name].ClientLogins, at.ClientLogins) == LoginsSwap
 }
 
-// loginClusterIndex returns the index of the named cluster in [Config.LoginClusters], or -1. An unknown name is reported as a mistake,
-// unless only one cluster remains after a migration. Operators then don't have to remove the old cluster's name from every user.
+// loginClusterIndex returns the index of the named cluster in [Config.LoginClusters], or -1. It reports an unknown name as a mistake,
+// except when only one cluster remains after a migration. This exception spares operators from removing the old cluster's name from every
+// entry of the users file.
 func (c *Config) loginClusterIndex(name, key string, bad reportFunc) int {
 	i, err := c.ClusterIndex(name)
 	switch {
@@ -59,8 +60,8 @@ func (c *Config) loginClusterIndex(name, key string, bad reportFunc) int {
 }
 
 func (c *Config) checkLogins(bad reportFunc) {
-	sides := c.LoginClusters()
-	swaps := slices.ContainsFunc(sides[:], func(x Cluster) bool { return x.ClientLogins == LoginsSwap })
+	clusters := c.LoginClusters()
+	swaps := slices.ContainsFunc(clusters[:], func(x Cluster) bool { return x.ClientLogins == LoginsSwap })
 	switch _, err := filepath.Match(c.UsersFile, ""); {
 	case swaps && c.UsersFile == "":
 		bad("clusters", "client_logins: swap needs the key users_file, which names the file with the users")
@@ -79,13 +80,13 @@ func (c *Config) checkLogins(bad reportFunc) {
 				bad(key+".port", "%d is not a port", at.Port)
 			case at.Plaintext && at.Port == 0:
 				bad(key+".plaintext", "needs port, which names the brokers' listener without TLS")
-			case side >= 0 && at.ClientLogins == LoginsSwap && sides[side].ClientLogins != LoginsSwap:
+			case side >= 0 && at.ClientLogins == LoginsSwap && clusters[side].ClientLogins != LoginsSwap:
 				bad(key+".client_logins", "only a whole cluster can have swap: set it there, and pass for the other listeners")
 			}
 		}
 		host, _, err := net.SplitHostPort(l.Address)
 		reachableFromOutside := err == nil && !isLoopback(host)
-		if reachableFromOutside && !l.TLS.Enabled && slices.ContainsFunc(sides[:], l.Swaps) {
+		if reachableFromOutside && !l.TLS.Enabled && slices.ContainsFunc(clusters[:], l.Swaps) {
 			// Lockstep verifies these clients' credentials itself on at least one of the two clusters. Without TLS, their logins
 			// would cross the network unencrypted.
 			bad(key+".tls", "is needed, because Lockstep verifies the logins of these clients, and other machines can reach %s", l.Address)

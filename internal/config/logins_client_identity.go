@@ -38,8 +38,8 @@ func (c *Config) checkClientIdentity(l *Listener, key string, bad reportFunc) {
 	}
 }
 
-// Issuer loads the certificate authority in the listener's client_identity, or returns nil if the listener has none. The Issuer never
-// issues a certificate for one of Lockstep's own names, which the argument contains.
+// Issuer loads the certificate authority in the listener's client_identity, or returns nil if the listener has none. The argument own holds
+// the names with which Lockstep itself logs in. The Issuer never issues a certificate for one of those names.
 func (l *Listener) Issuer(own *tlsconf.OwnNames) (*tlsconf.Issuer, error) {
 	id := l.ClientIdentity
 	if !id.isSet() {

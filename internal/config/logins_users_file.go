@@ -105,7 +105,7 @@ func hasContent(text string) bool {
 
 func (c *Config) checkUser(u *User, dir string, bad reportFunc) {
 	logsIn := u.Client != Client{}
-	sides := c.LoginClusters()
+	clusters := c.LoginClusters()
 	u.Client.check(bad)
 	resolvePaths(dir, &u.Client.PasswordFile)
 	for name, a := range u.At {
@@ -116,12 +116,12 @@ func (c *Config) checkUser(u *User, dir string, bad reportFunc) {
 			continue
 		}
 		a.check(key, dir, bad)
-		if a.SASL.Mechanism != "" && (!logsIn || sides[side].ClientLogins != LoginsSwap) {
+		if a.SASL.Mechanism != "" && (!logsIn || clusters[side].ClientLogins != LoginsSwap) {
 			bad(key+".sasl", "is used only for an entry with client, at a cluster with client_logins: swap")
 		}
 		u.At[name] = a
 	}
-	for _, x := range sides {
+	for _, x := range clusters {
 		switch a, has := u.At[x.Name]; {
 		case logsIn && !has && x.ClientLogins == LoginsSwap:
 			bad("at", "lacks %s, where Lockstep logs in for this user: add its sasl, or write %s: {} if those brokers ask for no login",

@@ -2,9 +2,9 @@ package config
 
 import "github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 
-// NewMirror returns the initial settings of a mirror in a newly written configuration file. They exclude only system topics.
-// [DefaultMirror] excludes every topic that begins with two underscores, including some applications' topics. That default can't be
-// changed, because an upgrade must not change which topics an existing file selects.
+// NewMirror returns the initial settings of a mirror in a newly written configuration file. These settings exclude only system topics. In
+// contrast, [DefaultMirror] excludes every topic that begins with two underscores, including some applications' topics. That default can't
+// be changed, because an upgrade must not change which topics an existing file selects.
 func NewMirror() Mirror {
 	m := DefaultMirror()
 	m.Topics.Exclude = []string{systopic.Expression()}

@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/tlsconf"
 )
 
-// Client loads the TLS settings for Lockstep's own connections, or returns nil if TLS is off. The argument is the cluster's name for errors
-// and logs.
+// Client loads the TLS settings for Lockstep's own connections, or returns nil if TLS is off. The argument is the cluster's name, which
+// appears in errors and logs.
 func (t TLS) Client(what string) (*tlsconf.Client, error) { return t.client(what, nil) }
 
 // ForClients loads the TLS settings for the connections that Lockstep opens to brokers on behalf of a listener's clients. These connections
@@ -58,7 +58,7 @@ func (t ListenerTLS) ServerWith(what string, issuer *tlsconf.Issuer) (*tlsconf.S
 	})
 }
 
-// WithCertificate returns t with another certificate, or with none if c is zero.
+// WithCertificate returns a copy of t that uses the certificate c. If c is zero, the copy has no certificate.
 func (t TLS) WithCertificate(c BrokerCertificate) TLS {
 	t.CertFile = c.CertFile
 	t.KeyFile = c.KeyFile

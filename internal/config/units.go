@@ -24,7 +24,7 @@ type PortRange struct{ First, Last int }
 // or only the leader.
 type Acks string
 
-// The two settings of acks.
+// These are the values of acks.
 const (
 	AcksAll    Acks = "all"
 	AcksLeader Acks = "leader"
@@ -58,7 +58,7 @@ func (b *Bytes) parse(t string) error {
 	return fmt.Errorf("%q is not a size: write a number of bytes, or one with KiB, MiB or GiB", s)
 }
 
-// String writes the size with the largest unit that divides it.
+// String formats the size in the largest unit that divides it without a remainder.
 func (b Bytes) String() string {
 	for _, u := range units {
 		if b != 0 && int64(b)%u.factor == 0 {
@@ -68,7 +68,7 @@ func (b Bytes) String() string {
 	return strconv.FormatInt(int64(b), 10)
 }
 
-// Set parses a size. With Type, it lets Bytes serve as a command-line flag.
+// Set parses a size. Set and Type let Bytes serve as a command-line flag.
 func (b *Bytes) Set(t string) error { return b.parse(t) }
 
 // Type returns the name of the flag's type in help texts.
@@ -197,7 +197,7 @@ func parseEnum[T ~string](text string, to *T, all ...T) error {
 // the copy is failed over, or it is no longer updated and stays read-only.
 type OnExclude string
 
-// The settings of topics.on_exclude.
+// These are the values of topics.on_exclude.
 const (
 	OnExcludeFailover OnExclude = "failover"
 	OnExcludeHold     OnExclude = "hold"
@@ -214,7 +214,7 @@ func (o *OnExclude) parse(t string) error {
 // instead of the destination's.
 type SourceIDs string
 
-// The settings of topics.source_ids.
+// These are the values of topics.source_ids.
 const (
 	SourceIDsNew SourceIDs = "new"
 	SourceIDsAll SourceIDs = "all"
@@ -228,7 +228,7 @@ func (s *SourceIDs) parse(t string) error {
 // it also copies ACLs.
 type CopyQuotas string
 
-// The settings of copy_quotas.
+// These are the values of copy_quotas.
 const (
 	CopyQuotasWithACLs CopyQuotas = "with_acls"
 	CopyQuotasAlways   CopyQuotas = "always"

@@ -16,17 +16,18 @@ type ACLDiff struct {
 	DryRun  bool     `json:"dry_run"`
 	Add     []string `json:"add"`
 	Remove  []string `json:"remove"`
-	// HeldBack lists the ACLs that are not copied until the topics that they cover are STOPPED.
+	// HeldBack lists the ACLs whose copying is delayed until their topics are STOPPED.
 	HeldBack []string `json:"held_back"`
 	InSync   int      `json:"in_step"` // the number of ACLs that need no change
 	// NotUnderstood is the number of ACLs of kinds that this release doesn't support.
 	NotUnderstood int `json:"not_understood"`
 	// If SourceError is set, the comparison has used the source's last known ACLs.
 	SourceError string `json:"source_error,omitempty"`
-	// NotCopied lists the source's ACLs for whose principal the users file has no name on the destination.
+	// NotCopied lists the source's ACLs that are not copied because the users file doesn't map their principal to a name on the
+	// destination.
 	NotCopied []string `json:"not_copied,omitempty"`
-	// Gains lists the ACLs because of which users would have more rights on the destination than on the source. These are ALLOW rules of
-	// the destination, and DENY rules of the source.
+	// Gains lists the ACLs that would give users more rights on the destination than on the source. Each is an ALLOW rule of the
+	// destination, or a DENY rule of the source.
 	Gains    []string          `json:"gains,omitempty"`
 	Problems []problem.Problem `json:"problems,omitempty"` // the problems that result from NotCopied and Gains
 }

@@ -18,7 +18,7 @@ import (
 // Verb is the name of an action that an operator can request for mirrored partitions, such as a failover, a failback or a pause.
 type Verb string
 
-// These verbs change the state of partitions or mirrors.
+// These are the actions that change the state of partitions or mirrors.
 const (
 	Failback Verb = "start"
 	Failover Verb = "stop"
@@ -28,7 +28,7 @@ const (
 	Delete   Verb = "delete"
 )
 
-// goalStates maps each verb to the state that it leads to.
+// goalStates maps each of an operator's actions to the partition state that the action leads to.
 var goalStates = map[Verb]ledger.State{
 	Failback: epoch.StateMirroring, Failover: epoch.StateStopped, Pause: epoch.StatePaused, Resume: epoch.StateMirroring,
 	Recover: "", Delete: epoch.StateStopped,
@@ -43,7 +43,7 @@ type Request struct {
 	DiscardLocal bool `json:"discard_local,omitempty"`
 	// Now makes a failover skip catching up with the source.
 	Now bool `json:"now,omitempty"`
-	// WaitMillis is how long to wait for the verb to finish. With 0, the request only stores the commands.
+	// WaitMillis is how long to wait for the action to finish. With 0, the request only stores the partitions' commands in the ledger.
 	WaitMillis int `json:"wait_ms,omitempty"`
 	// Poll makes the request only continue to wait for an earlier request, without storing new commands.
 	Poll bool   `json:"poll,omitempty"`
@@ -135,7 +135,8 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 		}
 	}
 
-	// A poll writes these commands too, because a topic deletion that was detected in the meantime has removed the topic's commands.
+	// A poll normally stores no commands, but it does for deleted topics. A topic's deletion may have been detected since the first
+	// request, and that removes the topic's commands from the ledger.
 	if err := s.failBackRetired(ctx, r); err != nil {
 		return nil, err
 	}
@@ -145,8 +146,9 @@ func (s *Service) Command(ctx context.Context, r Request) (*Result, error) {
 	return s.awaitOutcomes(ctx, r, found, seqs), nil
 }
 
-// unregisteredLookup returns a function that lists the partitions of a destination topic that is not in the ledger. With that list,
-// `failback --discard-local` lets a configured mirror take such a topic over. For other verbs, unregisteredLookup returns nil.
+// unregisteredLookup returns a function that lists the partitions of a destination topic that is not in the ledger. `failback
+// --discard-local` needs the list to let a configured mirror take such a topic over. If the request is no failback, unregisteredLookup
+// returns nil.
 func (s *Service) unregisteredLookup(ctx context.Context, r Request) func(string) ([]*ledger.Partition, error) {
 	twoSites := s.o.FailedOverTopics != nil
 	switch {
@@ -171,8 +173,8 @@ func (s *Service) unregisteredLookup(ctx context.Context, r Request) func(string
 				Remedy: "run it again",
 			}
 		}
-		// The ledger's note about a deleted topic applies only while the topic doesn't exist. A later topic of the same name may have a
-		// different number of partitions.
+		// If the topic doesn't exist, its partitions are taken from the ledger's note about its deletion. The note is not used for an
+		// existing topic, which may have been created again with a different number of partitions.
 		if n == 0 && !r.DiscardLocal {
 			return s.retiredPartitions(Selection{Mirror: r.Mirror, Topics: []string{topic}}), nil
 		}
@@ -184,9 +186,9 @@ func (s *Service) unregisteredLookup(ctx context.Context, r Request) func(string
 	}
 }
 
-// hasBegun reports whether the partition's newest command comes from verb v, and is still pending or in effect. A verb stores a command in
-// the ledger for each partition. The instance that mirrors the partition handles the command, and then stores the command's sequence number
-// with the partition's new state.
+// hasBegun reports whether the partition's newest command is for the action v, and is still pending or in effect. An operator's action is
+// stored in the ledger as one command for each partition. The instance that mirrors the partition handles the command, and then stores the
+// command's sequence number with the partition's new state.
 func hasBegun(v Verb, p *ledger.Partition) bool {
 	c := p.Command
 	if c == nil || c.By.Verb != string(v) {
@@ -196,16 +198,18 @@ func hasBegun(v Verb, p *ledger.Partition) bool {
 		// The ledger doesn't show that any instance has handled the command, so the command is pending.
 		return true
 	}
-	// The command has been handled. It is still in effect if the partition's desired state is the verb's goal. A recover has no goal, so it
-	// is always considered in effect.
+	// The command has been handled. It is still in effect if the partition's desired state is the state that v leads to. A recover leads to
+	// no particular state, so it is always considered in effect.
 	return v == Recover || p.Record.Desired == goalStates[v]
 }
 
-// withoutAlreadyMirroring removes from a failback or a resume the partitions that are already being mirrored:
+// withoutAlreadyMirroring narrows the selection of a failback or a resume. It removes a partition that is already being mirrored in two
+// cases:
 //
-//   - It removes such a partition if other partitions of its topic are not being mirrored. The partition was then added in the meantime.
-//   - For a failback that names no topics, it also removes whole topics, such as a topic that was created on the other cluster during an
-//     outage. Such a failback treats paused partitions as mirrored, so they stay paused.
+//   - Other partitions of the same topic are not being mirrored. This happens if the partition was added to the topic after the failover or
+//     pause.
+//   - The request is a failback that names no topics. Whole topics may then be removed, such as a topic that was created on the other
+//     cluster during an outage. Paused partitions are removed too, so they stay paused.
 //
 // If no partition would remain, the selection is returned unchanged.
 func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Partition {
@@ -216,8 +220,8 @@ func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Pa
 	mirrorsAlready := func(p *ledger.Partition) bool {
 		st := stateOf(p)
 		if r.continues(p) {
-			// The request repeats a verb that has already begun on this partition, or lets its log alignment continue with --discard-local.
-			// The partition stays selected in any state, so that the request waits for it and reports its outcome.
+			// The request repeats an action that has already begun on this partition, or lets the partition's log alignment continue with
+			// --discard-local. The partition stays selected in any state, so that the request waits for it and reports its outcome.
 			return false
 		}
 		switch st {
@@ -241,9 +245,9 @@ func (r Request) withoutAlreadyMirroring(found []*ledger.Partition) []*ledger.Pa
 	return rest
 }
 
-// checkAllowed refuses the request unless every selected partition is in a suitable state for the verb, or has already begun that verb.
-// FAILED and unreadable partitions cause a refusal only if no other partition is selected, because their state doesn't indicate that the
-// operator's selection is wrong.
+// checkAllowed refuses the request if a selected partition is in the wrong state for the requested action, and has not already begun that
+// action. FAILED and unreadable partitions are an exception, because they don't indicate that the operator has selected the wrong topics.
+// They cause a refusal only if no other partition is selected.
 func (s *Service) checkAllowed(r Request, found []*ledger.Partition) error {
 	if err := s.checkSwitchAllows(r, found); err != nil {
 		return err
@@ -299,8 +303,8 @@ func (s *Service) checkAllowed(r Request, found []*ledger.Partition) error {
 	return nil
 }
 
-// needsCommand reports whether the request must store a new command for the partition. No command is needed if the partition has reached
-// the verb's goal, or if the same command is already under way.
+// needsCommand reports whether the request must store a new command for the partition. No command is needed if the partition is already in
+// the requested state, or if the same command is already under way.
 func (r Request) needsCommand(p *ledger.Partition) bool {
 	c := p.Command
 	if p.Record == nil {
@@ -309,13 +313,14 @@ func (r Request) needsCommand(p *ledger.Partition) bool {
 	}
 
 	if p.Pending() && r.Verb == Recover && c.Desired != "" {
-		// A partition has only one command at a time, so a recover would overwrite the pending command and its goal.
+		// A partition has only one command at a time. A recover's command would overwrite the pending command, whose requested state would
+		// then be lost.
 		return false
 	}
 	if p.Pending() {
 		if c.By.Verb != string(r.Verb) || c.DiscardLocal != r.mayDiscard(p) {
-			// The pending command comes from another verb, or differs in whether it may discard records. Without a new command, the pending
-			// command would be carried out instead of this request.
+			// The pending command is for a different action, or differs in whether it may discard records. Without a new command, the
+			// pending command would be carried out instead of this request.
 			return true
 		}
 		// The same command is under way. But a failover with CatchUp first copies the source's remaining records, so a request for an
@@ -329,13 +334,13 @@ func (r Request) needsCommand(p *ledger.Partition) bool {
 	}
 	switch {
 	case st == goalStates[r.Verb] && p.Record.Desired == goalStates[r.Verb]:
-		// The partition has reached the goal, and is to stay there.
+		// The partition is already in the requested state, which is also its desired state in the ledger.
 		return false
 	case st == epoch.StateFailed:
-		// A new command triggers another try.
+		// The partition is FAILED, and a new command makes the mirror try again.
 		return true
 	}
-	// The partition needs no command if it is on its way to the goal, and its newest command comes from this verb.
+	// The partition needs no command if it is already on its way to the requested state, and its newest command is for the same action.
 	return p.Record.Desired != goalStates[r.Verb] || c == nil || c.By.Verb != string(r.Verb)
 }
 
@@ -353,9 +358,9 @@ func (s *Service) writeCommands(ctx context.Context, r Request, found []*ledger.
 			CatchUp: r.Verb == Failover && !r.Now, By: r.origin(), At: now.UTC(),
 		}
 		if s.o.View.WritesBlocked(p) && p.Mark() > 0 {
-			// A switch keeps the partition read-only, because its clients write to the other cluster. The new command must carry over the
-			// switch's sequence number. Otherwise the partition would accept writes while the command is pending, and after the command is
-			// refused.
+			// A switch keeps the partition read-only, because its clients write to the other cluster. The partition stays read-only only
+			// while its newest command has the switch's sequence number, so the new command gets that number too. Otherwise the partition
+			// would accept writes while the command is pending, and also if the command is refused.
 			c.By.Mark = p.Mark()
 		}
 		// The instance that mirrors the partition ignores a command unless its sequence number is higher than that of the last handled
@@ -381,8 +386,8 @@ func (s *Service) writeCommands(ctx context.Context, r Request, found []*ledger.
 	return seqs, nil
 }
 
-// storeCommands writes commands to the ledger, and waits until this instance's copy of the ledger contains them. A later poll relies on
-// that copy alone.
+// storeCommands writes commands to the ledger, and waits until this instance's copy of the ledger contains them. The wait is needed because
+// a later request that polls for the outcome reads only that copy.
 func (s *Service) storeCommands(ctx context.Context, cs []ledger.Command) error {
 	if err := s.o.Writer.PutCommands(ctx, cs...); err != nil {
 		return err
@@ -398,7 +403,7 @@ func (s *Service) storeCommands(ctx context.Context, cs []ledger.Command) error 
 	return nil
 }
 
-// awaitOutcomes waits until the verb is done or has failed for every partition, or until ctx ends.
+// awaitOutcomes waits until the requested action is done or has failed for every partition, or until ctx ends.
 func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.Partition, seqs map[string]int64) *Result {
 	for {
 		changed := s.o.View.Changed()
@@ -411,19 +416,19 @@ func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.
 		for i, p := range found {
 			cur := s.o.View.Partition(p.Topic, p.Partition)
 			if cur == nil {
-				// The partition has no ledger entry yet, or its topic was deleted. After a deletion, waiting would not help. The next poll
-				// no longer selects the topic.
+				// The partition has no ledger entry yet, or its topic was deleted. After a deletion, waiting would not help, so the result
+				// is returned at once. The caller's next poll no longer selects the topic.
 				cur = p
 				deleted = deleted || p.Record != nil
 			}
 			now = append(now, cur)
 			o, text := outcome(r.Verb, cur, seqs[partitionName(p)])
-			if _, asked := orphans[p.Topic]; !asked {
+			if _, checked := orphans[p.Topic]; !checked {
 				orphans[p.Topic] = s.orphanRefusal(r, p.Topic)
 			}
-			// If the source has deleted the topic, all its partitions get the same text, even those whose command was already refused with
-			// another text. Two texts would look like two problems, and the second text's remedy would fail after the first remedy had been
-			// applied.
+			// If the source has deleted the topic, all its partitions get the same explanation. This includes partitions whose command was
+			// already refused in other words. Two explanations would look like two problems, and the operator would try a second remedy
+			// that fails after the first.
 			if why := orphans[p.Topic]; why != "" && o != OutcomeDone {
 				o, text = OutcomeFailed, why
 			}
@@ -449,8 +454,8 @@ func (s *Service) awaitOutcomes(ctx context.Context, r Request, found []*ledger.
 	}
 }
 
-// outcome returns the outcome of verb v for a partition, and a text that explains it. seq is the sequence number of the command that must
-// have been handled first, or 0 if the request has stored no command.
+// outcome returns whether the action v is done, waiting or has failed for a partition, and a text that explains why. seq is the sequence
+// number of the command that the request has stored for the partition, or 0 if it has stored none.
 func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	if p.Record == nil {
 		if p.Err != nil {
@@ -460,8 +465,8 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	}
 	r := p.Record
 	if p.Command != nil && p.Command.By.Verb == string(v) {
-		// A poll or a repeated request has stored no command. It waits for the command that an earlier request with the same verb has
-		// stored.
+		// A poll or a repeated request has stored no command itself. It waits for the command that an earlier request has stored for the
+		// same action.
 		seq = max(seq, p.Command.Seq)
 	}
 
@@ -480,7 +485,7 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	}
 
 	if seq == 0 && r.State == epoch.StateFailed {
-		// The partition got no command, so the verb will not move it out of FAILED.
+		// The partition got no command, so this request will not move it out of FAILED.
 		return OutcomeFailed, r.Error
 	}
 	if c := p.Command; c != nil && supersedes(c, r, v, seq) {
@@ -505,23 +510,24 @@ func outcome(v Verb, p *ledger.Partition, seq int64) (string, string) {
 	return OutcomeWaiting, ""
 }
 
-// supersedes reports whether a partition's newest command c has replaced the command of verb v. The caller then reports v as failed,
+// supersedes reports whether a partition's newest command c has replaced the command for the action v. The caller then reports v as failed,
 // instead of waiting for a state that will never be reached. r is the partition's state in the ledger. seq is the sequence number of v's
 // own command, or 0 if unknown.
 func supersedes(c *ledger.Command, r *ledger.PartitionState, v Verb, seq int64) bool {
 	switch {
 	case c.Seq <= r.CommandSeq && r.Desired == goalStates[v] && r.State == goalStates[v]:
-		// c has been handled, and the partition is still in v's goal state. A command that was refused has replaced nothing.
+		// c has been handled, but the partition is still in the state that v leads to. So c has replaced nothing, for example because it
+		// was refused.
 		return false
 	case c.By.Verb == string(v):
-		// A verb doesn't supersede itself, because repeating the verb continues its first run.
+		// An action doesn't supersede itself, because repeating the action continues its first run.
 		return false
 	case seq > 0 && c.Seq > seq:
-		// Another verb has stored its command after v's command.
+		// c is for a different action, and was stored after v's command.
 		return true
 	case seq == 0 && v != Recover:
-		// There is no sequence number to compare, so c supersedes v if c has a different goal state. That doesn't apply if v or c is a
-		// recover, which has no goal state.
+		// There is no sequence number to compare, so c supersedes v if they lead to different states. That doesn't apply if v or c is a
+		// recover, which leads to no particular state.
 		return cmp.Or(c.Desired, goalStates[v]) != goalStates[v]
 	}
 	return false

@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// isBroken reports whether a partition is FAILED or has an unreadable ledger entry. Most verbs can do nothing for such a partition until it
-// is repaired.
+// isBroken reports whether a partition is FAILED or has an unreadable ledger entry. Most of an operator's actions have no effect on such a
+// partition until it is repaired.
 func isBroken(p *ledger.Partition) bool {
 	st := stateOf(p)
 	return st == stateUnreadable || st == epoch.StateFailed
@@ -22,7 +22,7 @@ func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 			// The partition is left out. Its ledger entry can't be read, so the instance that mirrors it would not obey a command.
 			return true
 		}
-		// A FAILED partition is left out, unless the request is a recover, or retries the verb that has failed on the partition.
+		// A FAILED partition is left out, unless the request is a recover, or retries the action that has failed on the partition.
 		return isBroken(p) && r.Verb != Recover && !r.continues(p)
 	})
 }
@@ -30,7 +30,7 @@ func (r Request) withoutBroken(found []*ledger.Partition) []*ledger.Partition {
 // continues reports whether the request continues work that has already begun on the partition. The partition's state is then no reason to
 // refuse the request. There are two cases:
 //
-//   - The partition's newest command comes from the same verb.
+//   - The partition's newest command is for the same action as the request.
 //   - The request is a failback of named topics with --discard-local, and the log alignment needs that flag to truncate records that only
 //     the destination has.
 func (r Request) continues(p *ledger.Partition) bool {

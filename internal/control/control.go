@@ -19,8 +19,8 @@ type Options struct {
 	ID     string // this instance's id
 	// Mirrors lists the mirrors that this instance's configuration declares.
 	Mirrors []Mirror
-	// RunsMirrors is true if this instance runs the declared mirrors. A failover can then have their sources checked for new topics even
-	// before the instance is registered in the ledger.
+	// RunsMirrors is true if this instance runs the mirrors in Mirrors. A failover then searches their sources for new topics, even if this
+	// instance is not registered in the ledger yet.
 	RunsMirrors bool
 	// UncleanElections reports whether a topic is mirrored with support for unclean leader elections. By default, no topic is.
 	UncleanElections func(mirror, topic string) bool
@@ -40,8 +40,8 @@ type Options struct {
 	// FailoverMirror returns the name of the mirror or wave with which a topic has failed over to the other cluster, or "". The function is
 	// set whenever FailedOverTopics is set.
 	FailoverMirror func(topic string) string
-	// UnmirroredTopics returns the topics that this instance has found not to be mirrored, with the reasons. It also returns the number of
-	// further such topics that the list omits.
+	// UnmirroredTopics lists the topics that are not being mirrored, as far as this instance knows, with the reasons. The list's length is
+	// limited, and the second result counts the topics that it leaves out.
 	UnmirroredTopics func() (rows []UnmirroredTopic, left int)
 	// Unselected reports whether topics.include no longer matches a partition's topic, so that no instance mirrors the partition.
 	Unselected func(r *ledger.PartitionState) bool
@@ -49,7 +49,8 @@ type Options struct {
 	// responds.
 	SourceUnreachable func(mirror string) (since time.Time, why string)
 	// SourceEnd returns the last known end offset of a partition on the source. It also reports whether that offset is current, and whether
-	// this instance is responsible for measuring it. By default, the offset in the partition's in-memory status is considered current.
+	// this instance is responsible for measuring it. If SourceEnd is nil, the offset is taken from the partition's in-memory status, and is
+	// considered current.
 	SourceEnd func(r *ledger.PartitionState) (end int64, current, here bool)
 	// SharedOffsets returns for each partition the offset up to which the source has the same records as the destination. The offset is -1
 	// if a failback of the partition would be refused.

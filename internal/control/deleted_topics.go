@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// This file contains how operators' requests treat topics that were deleted on one of the two clusters.
+// This file handles operators' requests for topics that were deleted on one of the two clusters.
 
 // stateDeleted is the state that is reported for a partition whose topic has been deleted.
 const stateDeleted ledger.State = "DELETED"
@@ -34,17 +34,16 @@ func (s *Service) deletionNotes(sel Selection) []*deletenote.Deletion {
 	})
 }
 
-// orphanRefusal returns the reason why the request can't resume the mirroring of an orphaned topic. It returns "" if the topic is no
-// orphan, or if the request is possible anyway. An orphan is a topic that the source has deleted, and whose copy has been neither failed
-// over nor dropped yet.
+// orphanRefusal returns the reason for refusing a request that would mirror an orphan again, or "" if there is no such reason. An orphan is
+// a topic that the source has deleted. It stays an orphan until its copy is failed over or dropped.
 func (s *Service) orphanRefusal(r Request, topic string) string {
 	f := deletenote.Orphan(s.o.View, topic)
 	switch {
 	case f == nil:
-		// The topic is no orphan.
+		// The topic is not an orphan, that is, a copy whose source topic was deleted.
 		return ""
 	case goalStates[r.Verb] != epoch.StateMirroring:
-		// Only a verb that leads to MIRRORING needs the source's topic.
+		// The request doesn't lead to MIRRORING, so it doesn't need the source's topic.
 		return ""
 	case f.Recreated && r.Verb == Failback && r.DiscardLocal:
 		// The source has created a topic of that name again. With --discard-local, a failback discards the old copy and mirrors the new
@@ -57,7 +56,8 @@ func (s *Service) orphanRefusal(r Request, topic string) string {
 	}
 	why += problem.Say(": %s keeps its copy and opens it for writes", problem.Run("failover")).Words
 	if f.Cause != deletenote.Disaster {
-		// If the deletion looks like a disaster, dropping is not suggested, because the copy may be the last one.
+		// Dropping the copy is suggested only if the source's deletion doesn't look like a disaster. After a disaster, the copy may hold
+		// the only remaining records.
 		why += problem.Say(", and %s drops it", problem.Run("delete --topic", topic)).Words
 	}
 	return why
@@ -84,7 +84,7 @@ func (s *Service) deleteTopics(ctx context.Context, r Request) (*Result, error) 
 		}
 	}
 	res := &Result{Verb: Delete, Done: true}
-	// Storing the request needs time even if the caller doesn't wait.
+	// Writing to the ledger takes time, so the timeout has a minimum even if the caller doesn't want to wait.
 	limit, cancel := context.WithTimeout(ctx, max(r.wait(), MaxWait/5))
 	defer cancel()
 	for _, f := range chosen() {
@@ -181,9 +181,9 @@ func (s *Service) failBackRetired(ctx context.Context, r Request) error {
 	return nil
 }
 
-// makeOrphansWritable lets clients write to the copies of the named topics that the source has deleted. A switch has left these copies
-// STOPPED and read-only until they are mirrored again, which can't happen without the source's topic. The operator's failover command
-// replaces the switch's command, and so makes the copies writable.
+// makeOrphansWritable lets clients write to the copies of named topics that the source has deleted. After a switch, the former source's
+// topics are STOPPED and read-only until they are mirrored again. A topic that the new source has deleted can never be mirrored again. So
+// makeOrphansWritable replaces the switch's command in the ledger with the operator's failover command, which makes the copy writable.
 func (s *Service) makeOrphansWritable(ctx context.Context, r Request) error {
 	var cs []ledger.Command
 	now := s.o.Now()
@@ -196,7 +196,7 @@ func (s *Service) makeOrphansWritable(ctx context.Context, r Request) error {
 			// The operator must name a topic to make it writable. --all and --regex are not enough.
 			continue
 		case deletenote.Orphan(s.o.View, f.Topic) == nil:
-			// The topic is no orphan: the source still has it, or its copy has been failed over or dropped already.
+			// The topic is skipped, because the source still has it, or because its copy has already been failed over or dropped.
 			continue
 		case s.o.View.ClientLocation(f.Mirror).Moving:
 			// A switch is under way. Its partitions must stay read-only until it has moved the clients or has been given up.
@@ -226,9 +226,9 @@ func (r Request) mayDiscard(p *ledger.Partition) bool {
 		return false
 	}
 	if r.Verb == Recover {
-		// LostRecords means that the source has lost many records at once, and that the partition is FAILED because its copy may be the
-		// last one. A recover discards only such records. It never discards records that clients have written to the destination, even if a
-		// failback has failed because of them.
+		// A recover may discard records only if the source has lost many records at once (LostRecords). The partition is then FAILED,
+		// because the destination may have the only copy of these records. A recover never discards records that clients have written to
+		// the destination, even if a failback has failed because of them.
 		return p.Record != nil && p.Record.Causes.LostRecords
 	}
 	return true
@@ -260,8 +260,8 @@ func (s *Service) acceptLosses(ctx context.Context, r Request, found []*ledger.P
 	return nil
 }
 
-// addDeletedCopies adds the selected topics whose copy was deleted on the destination to the report's list of topics that the failover
-// leaves out.
+// addDeletedCopies adds to rep.LeftOut each selected topic whose copy was deleted on the destination, because such a topic can't be failed
+// over.
 func (s *Service) addDeletedCopies(sel Selection, rep *FailoverReport) {
 	for _, f := range s.deletionNotes(sel) {
 		if f.CopyMissing(s.o.View) {
@@ -274,7 +274,8 @@ func (s *Service) addDeletedCopies(sel Selection, rep *FailoverReport) {
 // deletions are copied too, if the mirror is configured for that. The caller must compare the two clusters afterwards.
 func (s *Service) SyncTopicsDuringFence(ctx context.Context, mirror string) {
 	r := Request{Verb: ledger.VerbFence, Selection: Selection{Mirror: mirror, All: true}}
-	// A search that is already under way must finish first, because it may have listed the topics before the requests began to wait.
+	// An earlier search for the source's topics may still be running, and may have listed them before the clients' requests began to wait.
+	// That search must finish first, so that a new search can begin.
 	s.awaitOrders(ctx, r.Selection, []string{mirror})
 	_ = s.discoverTopics(ctx, r)
 }

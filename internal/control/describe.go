@@ -39,8 +39,8 @@ type Partition struct {
 	WaitingFor []string `json:"waiting_for,omitempty"`
 
 	SourceOffset int64 `json:"source_offset"` // the source's end offset
-	// DestinationOffset is the next offset to mirror. From a failover until a failback truncates the log, it is the destination's end
-	// offset instead.
+	// DestinationOffset is the next offset to mirror. After a failover, it is the destination's end offset instead, until a failback
+	// truncates the log.
 	DestinationOffset int64 `json:"destination_offset"`
 	Lag               int64 `json:"lag"`
 	// LagUnknown is true if this instance is responsible for measuring the lag, but has no current end offset of the source. Lag is then
@@ -146,7 +146,8 @@ func (s *Service) describe(ctx context.Context, found []*ledger.Partition) []Par
 	return out
 }
 
-// openNativeSpan returns the log's open span if clients write that range of the log, as they do after a failover. Otherwise it returns nil.
+// openNativeSpan returns the newest range (span) of the partition's log if clients write to that range, as they do after a failover. It
+// returns nil if the log has no open span, or if the open span is being mirrored.
 func openNativeSpan(l *epoch.Log) *epoch.Span {
 	if sp := l.Open(); sp != nil && sp.Kind == epoch.Native {
 		return sp
@@ -188,10 +189,10 @@ func (s *Service) describePartition(p *ledger.Partition, instances []*ledger.Ins
 				d.DestinationEpoch = max(r.Log.NativeEpoch(), r.Checked)
 			}
 		}
-		for _, pair := range r.Pairs {
-			if pair.Cluster == r.SourceCluster {
-				d.LME = pair.LME
-				d.LMO = pair.LMO
+		for _, last := range r.Pairs {
+			if last.Cluster == r.SourceCluster {
+				d.LME = last.LME
+				d.LMO = last.LMO
 			}
 		}
 		c := p.Command
@@ -250,8 +251,8 @@ func (s *Service) describePartition(p *ledger.Partition, instances []*ledger.Ins
 	return d
 }
 
-// WaitingFor returns the instances that must acknowledge the partition's state in the ledger before its log alignment or ULE recovery can
-// continue.
+// WaitingFor returns the instances that have not yet acknowledged reading the partition's newest state in the ledger. A partition in
+// LOG_ALIGNMENT or ULE_RECOVERY waits for these acknowledgements. In any other state, the result is nil.
 func (s *Service) WaitingFor(p *ledger.Partition, instances []*ledger.Instance) []string {
 	if r := p.Record; r.State == epoch.StateLogAlignment || r.State == epoch.StateULERecovery {
 		return ledger.MissingAcks(instances, p, s.o.UncleanElections(r.Mirror, r.Topic), s.o.Now())
@@ -283,14 +284,14 @@ func (s *Service) Lag(p *ledger.Partition) (sourceEnd, lag int64) {
 // ParentMirror returns the name of the mirror that a wave is part of, according to the configuration or else the ledger. It returns "" if
 // name is not a wave.
 func ParentMirror(v *ledger.View, declared []Mirror, name string) string {
-	whole := wavenote.MirrorOf(v, name)
+	parent := wavenote.MirrorOf(v, name)
 	if i := slices.IndexFunc(declared, func(m Mirror) bool { return m.Name == name }); i >= 0 {
-		whole = declared[i].Parent
+		parent = declared[i].Parent
 	}
-	if whole == name {
+	if parent == name {
 		return ""
 	}
-	return whole
+	return parent
 }
 
 // Mirrors returns the mirrors that are in this instance's configuration or that have partitions in the ledger, sorted by name.

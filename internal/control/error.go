@@ -16,7 +16,7 @@ type Error problem.Problem
 const (
 	BadRequest  = "bad_request" // the request itself is wrong
 	NotFound    = "not_found"
-	Refused     = "refused"     // the partitions' states don't allow the verb
+	Refused     = "refused"     // the partitions' states don't allow the requested action
 	Unavailable = "unavailable" // the failure is temporary
 	Failed      = "failed"
 )

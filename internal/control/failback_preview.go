@@ -100,7 +100,7 @@ func (s *Service) previewFailback(ctx context.Context, sel Selection, found []*l
 // nil, it returns the offsets at which the partitions failed over instead.
 func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partition) ([]int64, error) {
 	out := make([]int64, len(found))
-	var recs []*ledger.PartitionState
+	var states []*ledger.PartitionState
 	var places []int
 	for i, p := range found {
 		if p.Record == nil {
@@ -111,19 +111,19 @@ func (s *Service) sharedWithSource(ctx context.Context, found []*ledger.Partitio
 			}
 			continue
 		}
-		recs = append(recs, p.Record)
+		states = append(states, p.Record)
 		places = append(places, i)
 		if p.Record.Left != nil {
 			out[i] = max(p.Record.Left.Offset, 0)
 		}
 	}
 
-	if s.o.SharedOffsets == nil || len(recs) == 0 {
+	if s.o.SharedOffsets == nil || len(states) == 0 {
 		return out, nil
 	}
 	ctx, cancel := transit.WithTimeout(ctx, sharedOffsetsTimeout)
 	defer cancel()
-	shared, err := s.o.SharedOffsets(ctx, recs)
+	shared, err := s.o.SharedOffsets(ctx, states)
 	for i, upTo := range shared {
 		out[places[i]] = upTo
 	}

@@ -21,8 +21,8 @@ import (
 // failover order, a ledger entry that makes an instance search the source for new partitions and fail them over too. Unless r.Now is set,
 // each partition first catches up with the source.
 func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
-	// An instance of an older release could not read a command that includes catching up. So if such an instance is running, the failover
-	// skips catching up.
+	// A failover normally catches up with the source first. It skips that step while an instance of an older release is running, because
+	// that instance could not read such a command.
 	r.Now = r.Now || s.hasOlderInstance()
 	if err := s.makeOrphansWritable(ctx, r); err != nil {
 		return nil, err
@@ -31,9 +31,10 @@ func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
 	found, err := s.find(r.Selection, true, nil)
 	var e *Error
 	notFound := errors.As(err, &e) && e.Kind == NotFound
-	// A poll only waits for an earlier request, and a failover that skips catching up doesn't contact the source.
-	mayAskSource := !r.Poll && !r.Now
-	if notFound && mayAskSource {
+	// The source is searched only for a new request that catches up with the source. A poll only waits for an earlier request, and an
+	// immediate failover doesn't contact the source.
+	maySearchSource := !r.Poll && !r.Now
+	if notFound && maySearchSource {
 		// The source may have created the topic since the mirror last listed the source's topics. Nothing is failed over until the topic is
 		// found, so that a mistyped name still changes nothing.
 		err = s.discoverTopics(ctx, r)
@@ -56,8 +57,8 @@ func (s *Service) failOver(ctx context.Context, r Request) (*Result, error) {
 		if err != nil {
 			return nil, err
 		}
-		// The orders are addressed to the instance that mirrors the first partition, because the failover has to wait for that instance
-		// anyway.
+		// The orders to search the sources for new partitions go to the instance that mirrors the first selected partition. The failover
+		// has to wait for that instance anyway.
 		if err := s.writeOrders(ctx, r, mirrors, ledger.FailoverOrder{LedgerPartition: found[0].LedgerPartition, At: now.UTC()}); err != nil {
 			return nil, err
 		}
@@ -103,19 +104,20 @@ func (s *Service) awaitFailover(ctx context.Context, r Request, mirrors []string
 	s.addDeletedCopies(r.Selection, report)
 	report.finish(res.Partitions)
 
-	var stopped []*ledger.Partition
+	var failedOver []*ledger.Partition
 	for i, p := range found {
 		if res.Partitions[i].Outcome == OutcomeDone {
-			stopped = append(stopped, cmp.Or(s.o.View.Partition(p.Topic, p.Partition), p))
+			failedOver = append(failedOver, cmp.Or(s.o.View.Partition(p.Topic, p.Partition), p))
 		}
 	}
-	res.Groups = s.groupsAtFailover(ctx, stopped)
-	report.Configs = append(confignote.SyncWarnings(s.o.View, stopped), confignote.Await(ctx, s.o.View, stopped)...)
+	res.Groups = s.groupsAtFailover(ctx, failedOver)
+	report.Configs = append(confignote.SyncWarnings(s.o.View, failedOver), confignote.Await(ctx, s.o.View, failedOver)...)
 	return res, nil
 }
 
-// mirrorsToSearch returns the names of the mirrors whose sources may have selected partitions that are not in the ledger yet. found holds
-// the selected partitions that are in the ledger, or is nil if they were not looked up.
+// mirrorsToSearch returns the names of the mirrors whose sources must be searched for new partitions. A new partition matches the
+// selection, but is not in the ledger yet. found holds the selected partitions that are in the ledger, or is nil if they were not looked
+// up.
 func (s *Service) mirrorsToSearch(sel Selection, found []*ledger.Partition) []string {
 	set := map[string]bool{}
 	for _, m := range s.DeclaredMirrors() {
@@ -154,8 +156,9 @@ func orderID(mirror string, sel Selection) string {
 	return fmt.Sprintf("%s.%x", mirror, sum[:8])
 }
 
-// writeOrders stores the order o, which makes an instance search a source for new partitions, for each of the mirrors. It skips a mirror
-// for which the same order is already under way. For a failover that skips catching up, writeOrders deletes the existing orders instead.
+// writeOrders stores the order o in the ledger for each of the mirrors. An order makes an instance search the mirror's source for new
+// partitions. A mirror is skipped if the same order is already under way. For a failover that skips catching up, writeOrders deletes the
+// existing orders instead.
 func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, o ledger.FailoverOrder) error {
 	o.Topics = r.Topics
 	o.Regex = r.Regex
@@ -165,10 +168,12 @@ func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, 
 		var err error
 		switch old, a := s.o.View.FailoverOrder(id, s.o.Now()); {
 		case r.Now && old != nil:
-			// This failover doesn't wait for the source, so it deletes the earlier order and that order's result.
+			// An immediate failover doesn't wait for the source. So it deletes the earlier order to search the source, and that order's
+			// result.
 			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))
 		case !r.Now && !orderUnderWay(old, a, o.DiscoverOnly):
-			// An order that is under way is not written again, because an instance would then begin its search anew.
+			// The order to search the source is stored only if it is not under way already. Storing it again would make the instance begin
+			// its search anew.
 			err = s.o.Writer.PutNotes(ctx, ledger.FailoverOrderNote.New(id, o))
 		}
 		if err != nil {
@@ -178,16 +183,17 @@ func (s *Service) writeOrders(ctx context.Context, r Request, mirrors []string, 
 	return nil
 }
 
-// orderUnderWay reports whether the stored order old, which may be nil, is still running and covers everything that a new order would do.
-// result is the old order's result so far. lookOnly means that the new order would only mirror new partitions, and not fail them over.
-func orderUnderWay(old *ledger.FailoverOrder, result ledger.FailoverTopics, lookOnly bool) bool {
+// orderUnderWay reports whether a stored order to search a source for new partitions makes a new order unnecessary. That is so if the
+// stored order is still running, and does everything that the new order would do. old is the stored order or nil, and result is its result
+// so far. discoverOnly means that the new order would only mirror new partitions, and not fail them over.
+func orderUnderWay(old *ledger.FailoverOrder, result ledger.FailoverTopics, discoverOnly bool) bool {
 	switch {
 	case old == nil:
 		return false
 	case result.Done:
 		// The old order has finished, and more topics may have been created on the source since.
 		return false
-	case old.DiscoverOnly && !lookOnly:
+	case old.DiscoverOnly && !discoverOnly:
 		// The old order would mirror the new partitions, but not fail them over.
 		return false
 	}
@@ -229,8 +235,8 @@ func (s *Service) discoverTopics(ctx context.Context, r Request) error {
 }
 
 // dropNewPartitions removes from found the partitions that were first mirrored after the failover had listed the source's topics. These
-// partitions have no failover command, so waiting for them would never end. listComplete is false until this instance has read the ledger
-// entries of all partitions that the search of the sources has found.
+// partitions have no failover command, so waiting for them would never end. listComplete is true once this instance has read the ledger
+// entry of every partition that the failover found on the sources.
 func (rep *FailoverReport) dropNewPartitions(
 	found []*ledger.Partition,
 	results map[string]ledger.FailoverTopics,
@@ -239,8 +245,8 @@ func (rep *FailoverReport) dropNewPartitions(
 	var added []*ledger.Partition
 	for _, p := range found {
 		runsWithoutCommand := p.Command == nil && p.Err == nil && stateOf(p) != epoch.StateStopped
-		// New has the partition count of each topic in which the failover's search has found new partitions. The search fails over all
-		// partitions below that count, so these partitions are kept.
+		// The failover's own search of the source may have found new partitions. New then has the topic's partition count at that time. The
+		// partitions below that count are failed over by the search, so they are kept.
 		if runsWithoutCommand && p.Partition >= results[mirrorOf(p)].New[p.Topic] {
 			added = append(added, p)
 			continue

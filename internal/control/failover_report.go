@@ -129,7 +129,7 @@ func (rep *FailoverReport) finish(parts []Outcome) {
 // isCatchingUp reports whether a partition's failover is waiting for the mirror to reach the source's end.
 func isCatchingUp(p *ledger.Partition) bool {
 	if p == nil || p.Record == nil {
-		// The partition's ledger entry is missing or unreadable, so it is unknown whether the partition's command has been carried out.
+		// The partition's ledger entry is missing or unreadable, so it is unknown whether a failover is pending.
 		return false
 	}
 	// A failover command with CatchUp stays pending until the partition has been copied up to the source's end.
@@ -153,7 +153,7 @@ func (s *Service) addProgress(rep *FailoverReport, found []*ledger.Partition) {
 
 	rep.Behind = -1
 	for _, n := range ledger.FailoverProgressNote.All(s.o.View) {
-		// An unreadable note is skipped like a note that is not written yet. Only its counts are then missing.
+		// A progress note that can't be read is skipped, as if it had not been written yet. The report then only lacks that note's counts.
 		p, err := ledger.FailoverProgressNote.Read(n)
 		switch {
 		case err != nil:

@@ -36,7 +36,8 @@ type GroupReport struct {
 	Offsets  []UnsyncedOffset `json:"offsets"` // the offsets that are not in sync
 	// Unlisted counts the offsets that are not in sync and that Offsets omits. Their groups may still be counted in InSync.
 	Unlisted int `json:"unlisted_offsets,omitempty"`
-	// Waiting is true if offsets in the state output_behind may still be copied.
+	// Waiting is true if some offsets may still be copied. These offsets are in the state output_behind: they wait until the records that
+	// their group produced before the commit are mirrored.
 	Waiting  bool     `json:"waiting,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -61,8 +62,8 @@ type UnsyncedOffset struct {
 type GroupSyncRequest struct {
 	Selection
 	Groups []string `json:"groups,omitempty"`
-	// Force also commits offsets that are held back until the records that the group has produced are mirrored. It also moves groups
-	// forward that have committed on the destination since the failover.
+	// Force also copies an offset before the records that its group has produced are mirrored. It also moves a group forward even if the
+	// group has committed on the destination since the failover.
 	Force bool `json:"force,omitempty"`
 	// Rewind resets a group to the source's offset if the group's offset on the destination would make it skip records.
 	Rewind     bool `json:"rewind,omitempty"`
@@ -176,13 +177,14 @@ func (s *Service) syncsGroups(p *ledger.Partition) bool {
 	return s.o.GroupHooks.SyncDisabled == nil || !s.o.GroupHooks.SyncDisabled(mirrorOf(p))
 }
 
-// groupReport merges the partitions' reports about group offsets into one report. It covers the groups in only, or all groups if only is
-// empty. all is true if each partition has a report that the function current accepts.
+// groupReport merges the partitions' reports about group offsets, and the reports in others, into one report. The parameter only lists the
+// groups to cover. If it is empty, all groups are covered. A partition's report is used only if current returns true for it. all is false
+// if a partition whose mirror syncs groups has no such report.
 func (s *Service) groupReport(
 	parts []*ledger.Partition,
 	only []string,
 	current func(*ledger.Partition, *groupreport.Report) bool,
-	inSync ...*groupreport.Report,
+	others ...*groupreport.Report,
 ) (out *GroupReport, all bool) {
 	out = &GroupReport{SourceResponded: true, Offsets: []UnsyncedOffset{}}
 	all = true
@@ -200,7 +202,7 @@ func (s *Service) groupReport(
 		out.Warnings = append(out.Warnings, r.Warnings...)
 		known.Merge(r.Names)
 	}
-	for _, r := range inSync {
+	for _, r := range others {
 		add(r)
 	}
 	for _, p := range parts {
@@ -243,7 +245,7 @@ func (s *Service) groupReport(
 	}
 	out.InSync = len(known) - len(behind)
 	out.NotInSync = len(behind)
-	out.SourceResponded = out.SourceResponded && out.Disabled < len(parts)+len(inSync)
+	out.SourceResponded = out.SourceResponded && out.Disabled < len(parts)+len(others)
 	slices.Sort(out.Warnings)
 	out.Warnings = slices.Compact(out.Warnings)
 	slices.SortStableFunc(out.Offsets, func(a, b UnsyncedOffset) int { return cmp.Compare(a.Group, b.Group) })

@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// Instance is the admin API's description of one Lockstep process that is registered in the ledger. It shows whether the process is alive,
-// and which partitions are waiting for its acknowledgement.
+// Instance is the admin API's description of one Lockstep process that is registered in the ledger. It shows whether the process is alive.
+// It also lists the partitions that are blocked until the process acknowledges their new state.
 type Instance struct {
 	ID      string    `json:"id"`
 	Version string    `json:"version,omitempty"`
@@ -31,8 +31,8 @@ type Instance struct {
 // maxAwaited limits the length of [Instance.Awaited].
 const maxAwaited = 5
 
-// ForgetRequest is an operator's request to remove an instance that is gone for good from the ledger, so that partitions no longer wait for
-// that instance.
+// ForgetRequest is an operator's request to remove the ledger's registration of a Lockstep instance that will never run again. Failbacks
+// and recoveries then no longer wait for that instance.
 type ForgetRequest struct {
 	Instance string `json:"instance"`
 }
@@ -71,7 +71,8 @@ func (s *Service) Instances() []Instance {
 }
 
 // Forget removes an instance's registration from the ledger, so that log alignments and recoveries no longer wait for the instance. Forget
-// refuses if the instance may still be serving clients, because it would keep showing records that the other instances have truncated.
+// refuses if the instance may still be serving clients. Such an instance would keep showing records that the other instances have
+// truncated.
 func (s *Service) Forget(ctx context.Context, r ForgetRequest) (*Instance, error) {
 	if r.Instance == "" {
 		return nil, Error{Kind: BadRequest, Cause: "no instance is named"}.Advise("%s lists them", problem.Run("instances"))

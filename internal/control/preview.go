@@ -23,7 +23,7 @@ type Preview struct {
 	Truncations []Truncation `json:"cuts,omitempty"`
 }
 
-// Preview describes what a pause, resume, failover or failback would do, and changes nothing. It fails if the verb would be refused.
+// Preview describes what a pause, resume, failover or failback would do, and changes nothing. It fails if the action would be refused.
 func (s *Service) Preview(ctx context.Context, r Request) (*Preview, error) {
 	if r.Verb != Pause && r.Verb != Resume && r.Verb != Failover && r.Verb != Failback {
 		return nil, &Error{

@@ -27,7 +27,7 @@ type Selection struct {
 	All    bool     `json:"all,omitempty"`
 }
 
-// Command returns the command line that applies a verb to the selection.
+// Command returns the command line that runs the subcommand verb, such as "failover", for the selected topics.
 func (s Selection) Command(verb string) problem.Command {
 	c := problem.Run(verb)
 	if s.Mirror != "" {
@@ -45,8 +45,8 @@ func (s Selection) Command(verb string) problem.Command {
 
 const maxTopics = 10_000
 
-// matcher returns a function that reports whether a topic is selected. An empty selection selects all topics, but is an error if change is
-// set. A drill's stand-in topics can be selected only by name.
+// matcher returns a function that reports whether a topic is selected. change is true for a request that changes partitions. An empty
+// selection is an error for such a request, and otherwise selects all topics. A drill's stand-in topics can be selected only by name.
 func (s Selection) matcher(change bool) (func(topic string) bool, error) {
 	n := 0
 	for _, given := range []bool{len(s.Topics) > 0, s.Regex != "", s.All} {
@@ -94,8 +94,8 @@ func (s *Service) selectPartitions(ctx context.Context, r Request) ([]*ledger.Pa
 	lookup := s.unregisteredLookup(ctx, r)
 	// Only a failback takes over topics that are not in the ledger. If the failback names no topics, such topics can be found only in the
 	// ledger of a second site.
-	asksOtherSite := lookup != nil && len(r.Topics) == 0 && s.o.FailedOverTopics != nil
-	if !asksOtherSite {
+	readsOtherLedger := lookup != nil && len(r.Topics) == 0 && s.o.FailedOverTopics != nil
+	if !readsOtherLedger {
 		found, err := s.find(r.Selection, true, lookup)
 		takesOverAndDiscards := lookup != nil && r.DiscardLocal
 		if err == nil && takesOverAndDiscards {
@@ -118,9 +118,9 @@ func (s *Service) selectPartitions(ctx context.Context, r Request) ([]*ledger.Pa
 	return s.find(r.Selection, true, lookup, failedOver...)
 }
 
-// withUnregistered adds to found the partitions that are not in the ledger, for each topic whose copying has not begun. If an instance dies
-// while it takes a topic over, only some of the topic's partitions have ledger entries. The next instance needs the permission to discard
-// records for all partitions.
+// withUnregistered adds to found those partitions of the named topics that are not in the ledger. It does so only for topics whose copying
+// has not begun. Such partitions exist if an instance died after it had stored ledger entries for only a part of a topic. The instance that
+// takes over needs the permission to discard records for all partitions.
 func (s *Service) withUnregistered(
 	found []*ledger.Partition,
 	topics []string,
@@ -142,7 +142,7 @@ func (s *Service) withUnregistered(
 }
 
 // find returns the selected partitions, sorted. If lookup is not nil, find calls it to get the partitions of topics that are not in the
-// ledger. It does so for the topics that sel names, and for the selected topics in further.
+// ledger. It looks up the topics that sel names, and those topics in the parameter further that sel matches.
 func (s *Service) find(
 	sel Selection,
 	change bool,
@@ -205,9 +205,10 @@ func (s *Service) find(
 	return out, nil
 }
 
-// belongingTo returns a function that reports whether a partition belongs to the mirror. If mirror is "", every partition matches. change
-// is set for a verb that changes partitions. A topic's partitions move from a mirror to its wave one by one. During that move, such a verb
-// applies to the whole topic, because it would otherwise report success for only a part of the topic.
+// belongingTo returns a function that reports whether a partition belongs to the mirror. If mirror is "", every partition matches.
+//
+// change is true for a request that changes partitions. When a topic is reassigned from a mirror to a wave, its partitions move one by one.
+// With change, all partitions of such a topic match, because the request would otherwise report success for only a part of the topic.
 func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change bool) func(*ledger.Partition) bool {
 	topics := map[string]bool{}
 	for _, p := range all {
@@ -219,9 +220,9 @@ func (s *Service) belongingTo(mirror string, all []*ledger.Partition, change boo
 		if mirror == "" || mirrorOf(p) == mirror {
 			return true
 		}
-		// topics contains the topics of which at least one partition belongs to the mirror. Another partition of such a topic matches too
-		// if it may be in the middle of a move between waves. That requires that both waves are parts of one mirror, that their clients use
-		// the same cluster, and that neither wave is being switched.
+		// The partition is assigned to another wave or mirror. It still matches if its topic may be in the middle of a reassignment. That
+		// requires that another partition of the topic belongs to mirror. Both names must also be parts of one mirror, with their clients
+		// on the same cluster and no switch under way.
 		return topics[p.Topic] && wavenote.CanReassign(s.o.View, mirrorOf(p), mirror)
 	}
 }
@@ -238,8 +239,8 @@ func (s *Service) withDefaultMirror(r Request) Request {
 	return r
 }
 
-// adoptingMirror returns the mirror that may take over a topic that is not in the ledger, or "" if the request allows none. At two sites, a
-// topic stays in the wave with which it failed over.
+// adoptingMirror returns the mirror that is to begin copying a destination topic that is not in the ledger. It returns "" if the request
+// allows no mirror to do so. At two sites, a topic stays in the wave with which it failed over.
 func (s *Service) adoptingMirror(r Request, topic string) string {
 	if s.o.FailedOverTopics == nil {
 		return r.Mirror

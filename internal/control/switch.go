@@ -32,8 +32,8 @@ func (s *Service) checkSwitchAllows(r Request, found []*ledger.Partition) error 
 		case ledger.IsDrillTopic(p.Topic):
 			// The mirror's clients don't use a drill's stand-in topic.
 		case r.Verb == Recover && clients.Moving && clients.Lost:
-			// The recover's command could race with the failover's command and replace it. The failover never gives up, so it would wait
-			// for ever.
+			// A failover without the source is under way. A recover's command could race with the failover's command and replace it. The
+			// failover never gives up, so it would then wait for ever.
 			return &Error{
 				Kind: Refused, Cause: fmt.Sprintf("recover is refused: the failover of mirror %s is under way", mirror),
 				Remedy: "wait for its end, because it stops FAILED partitions too",

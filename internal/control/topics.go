@@ -16,8 +16,8 @@ type UnmirroredTopic struct {
 	Passing bool `json:"-"`
 }
 
-// Topics returns the selected topics that this instance has found not to be mirrored, with the failed topics first. omitted counts further
-// such topics that are not in the list.
+// Topics lists the selected topics that are not being mirrored, as far as this instance knows, with the failed topics first. The list's
+// length is limited, and omitted counts the topics that it leaves out.
 func (s *Service) Topics(sel Selection) (rows []UnmirroredTopic, omitted int, err error) {
 	match, err := sel.matcher(false)
 	if err != nil {

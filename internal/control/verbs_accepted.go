@@ -16,17 +16,17 @@ func (s *Service) AvailableVerbs(mirror string) []Verb {
 	}
 	return slices.DeleteFunc([]Verb{Pause, Resume, Failover, Failback}, func(v Verb) bool {
 		r := Request{Verb: v, Selection: all}
-		concerned := r.withoutAlreadyMirroring(found)
+		affected := r.withoutAlreadyMirroring(found)
 		switch {
-		case !slices.ContainsFunc(concerned, r.needsCommand):
-			// The verb is not offered, because every partition has reached its goal or is on the way there.
+		case !slices.ContainsFunc(affected, r.needsCommand):
+			// The action is left out, because every partition is already in the state that the action leads to, or is on its way there.
 			return true
-		case v == Failback && s.failbackIsFutile(mirror, concerned):
-			// The failback is not offered although it might be accepted, because it would not be carried out.
+		case v == Failback && s.failbackIsFutile(mirror, affected):
+			// The failback is left out. It might be accepted, but it would not be carried out.
 			return true
 		}
-		// A verb that would be refused is not offered.
-		return s.checkAllowed(r, concerned) != nil
+		// An action that would be refused is left out.
+		return s.checkAllowed(r, affected) != nil
 	})
 }
 

@@ -17,7 +17,7 @@ var figures []byte
 type Figures struct {
 	Machine string `json:"machine"`
 	Date    string `json:"date"`
-	// measured at a low rate, at which the cost depends more on the number of requests than on the bytes
+	// Steady was measured at a low rate, at which the cost depends more on the number of requests than on the bytes.
 	Steady      SteadyLoad `json:"steady"`
 	CatchUpMBs  float64    `json:"catch_up_mb_s"`
 	MirrorCPU   float64    `json:"mirror_cpu_s_gb"`
@@ -27,15 +27,15 @@ type Figures struct {
 	PartitionMB float64    `json:"partition_rss_mb"`
 }
 
-// SteadyLoad is the result of a benchmark in which records are mirrored at a constant rate and read once through the proxy: the rate, the
-// CPU cores used, and the 99th percentile of the latency.
+// SteadyLoad is the result of a benchmark in which records are mirrored at a constant rate and read once through the proxy. It holds the
+// rate, the CPU cores used, and the 99th percentile of the latency.
 type SteadyLoad struct {
 	MBs   float64 `json:"mb_s"`
 	Cores float64 `json:"cores"`
 	P99Ms float64 `json:"p99_ms"`
 }
 
-// Measured returns the figures that this binary was built with.
+// Measured returns the benchmark results that are embedded in this binary.
 func Measured() Figures {
 	var f Figures
 	if err := json.Unmarshal(figures, &f); err != nil {
@@ -54,7 +54,7 @@ type Estimate struct {
 // Estimate estimates the needs of an instance that mirrors mbs megabytes a second, while one consumer reads the same records through the
 // instance's proxy.
 func (f Figures) Estimate(mbs float64, partitions int) Estimate {
-	// The rate doesn't matter for memory, because every mirror has to catch up at full speed at times.
+	// The memory doesn't depend on mbs, because every mirror sometimes has to catch up at full speed.
 	e := Estimate{MemoryMB: f.MirrorMB + f.ReadMB + float64(partitions)*f.PartitionMB}
 	// Above the measured steady rate, batches get larger while the number of requests stays the same. So each additional byte costs as much
 	// CPU as it does at full speed.

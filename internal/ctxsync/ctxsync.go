@@ -1,5 +1,5 @@
-// Package ctxsync provides a lock and a Once for work that waits for the network. A sync.Mutex or a sync.Once must not be held during such
-// work. Goroutines that wait for them can't be cancelled, and halt the fake clock of simulation tests.
+// Package ctxsync provides a lock and a Once for work that waits for the network. Such work must not run under a sync.Mutex or in a
+// sync.Once. A goroutine that is blocked on either can't be cancelled, and it halts the fake clock of simulation tests.
 package ctxsync
 
 import (
@@ -15,15 +15,15 @@ type Lock struct {
 }
 
 // Acquire waits for the lock, and returns an error if ctx ends first. If the lock is free, Acquire succeeds even if ctx has already ended.
-func (t *Lock) Acquire(ctx context.Context) error {
-	t.initOnce.Do(func() { t.taken = make(chan struct{}, 1) })
+func (l *Lock) Acquire(ctx context.Context) error {
+	l.initOnce.Do(func() { l.taken = make(chan struct{}, 1) })
 	select {
-	case t.taken <- struct{}{}:
+	case l.taken <- struct{}{}:
 		return nil
 	default:
 	}
 	select {
-	case t.taken <- struct{}{}:
+	case l.taken <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -31,7 +31,7 @@ func (t *Lock) Acquire(ctx context.Context) error {
 }
 
 // Release releases the lock.
-func (t *Lock) Release() { <-t.taken }
+func (l *Lock) Release() { <-l.taken }
 
 // Once runs a function, such as a network request, only once, and shares the result among all callers. Unlike with sync.Once, a context can
 // cancel a caller's wait for the result. The zero value is ready for use.

@@ -34,20 +34,21 @@ type Report struct {
 	// SameFrom holds, by partition, the first offset that is the same through Lockstep and at the brokers. An entry is 0 if all offsets are
 	// the same. SameFrom is set only for a topic that has been detached with the same offsets.
 	SameFrom []int64 `json:"same_from,omitempty"`
-	// Jumps applies to a detach with the same offsets. It means that, in some partition, the records from before the detach have different
-	// offsets at the brokers.
+	// Jumps means that, in some partition, the records from before the detach have different offsets at the brokers than through Lockstep.
+	// It is set only if KeepsOffsets is set.
 	Jumps bool `json:"offsets_jump,omitempty"`
-	// Waits applies to a detach with the same offsets. It lists the partitions in which offsets that applications store outside of groups
-	// may not be valid at the brokers yet.
-	Waits []Wait `json:"waits,omitempty"`
-	// GroupWaits lists the groups that could skip records if they moved to the brokers. It applies to both kinds of detach.
+	// Waits lists the partitions that aren't ready yet for applications that store their own offsets. Such a stored offset could be wrong
+	// at the brokers. Waits is set only if KeepsOffsets is set.
+	Waits []PartitionWait `json:"waits,omitempty"`
+	// GroupWaits lists the groups that could skip records if they moved to the brokers. It is set whether or not the topic keeps its
+	// offsets.
 	GroupWaits []GroupWait `json:"group_waits,omitempty"`
 	// Same says whether consumers get exactly the same records at the brokers as through Lockstep. It is nil if the log was not read.
 	Same        *bool        `json:"same"`
 	Differences []Difference `json:"differences"`
 	// RewriteBytes is the size of the batches that a rewrite would copy.
-	RewriteBytes int64  `json:"rewrite_bytes,omitempty"`
-	Groups       []Move `json:"groups"`
+	RewriteBytes int64         `json:"rewrite_bytes,omitempty"`
+	Groups       []Translation `json:"groups"`
 	// Obstacles are the problems that prevent the command for this topic. Each message says what the operator should do.
 	Obstacles []string `json:"obstacles"`
 	// Commands are the commands that the messages in Obstacles suggest.
@@ -55,9 +56,9 @@ type Report struct {
 	// Warnings are problems that don't prevent the command.
 	Warnings []string `json:"warnings,omitempty"`
 
-	groups        []group
-	scans         []*logScan
-	unstoredMoves []Move
+	groups   []group
+	scans    []*logScan
+	unstored []Translation
 }
 
 func (r *Report) addObstacle(format string, a ...any) {
@@ -89,7 +90,7 @@ func withoutObstacles(reports []*Report) []*Report {
 // consumer groups.
 func (s *Session) newReports(ctx context.Context, topics []string, wanted func(*Report) bool) (out []*Report, err error) {
 	for _, topic := range topics {
-		r := &Report{Topic: topic, Differences: []Difference{}, Groups: []Move{}, Obstacles: []string{}}
+		r := &Report{Topic: topic, Differences: []Difference{}, Groups: []Translation{}, Obstacles: []string{}}
 		s.readState(r)
 		out = append(out, r)
 	}
@@ -115,19 +116,19 @@ func (s *Session) newReports(ctx context.Context, topics []string, wanted func(*
 	}
 }
 
-// loadTopic reads the topic's stored offset translations into r.Groups. It fails if the topic at the brokers is not the topic that the
-// ledger describes.
+// loadTopic reads the translations of the groups' offsets from the ledger into r.Groups. It fails if the brokers no longer have the topic
+// that the ledger describes.
 func (s *Session) loadTopic(ctx context.Context, r *Report) error {
 	for _, p := range s.partitionsOf(r.Topic) {
 		if p.Err != nil {
 			return p.Err
 		}
 	}
-	moves, err := s.moves(r.Topic)
+	stored, err := s.translations(r.Topic)
 	if err != nil {
 		return err
 	}
-	r.Groups = moves
+	r.Groups = stored
 	t, err := s.describe(ctx, r.Topic)
 	deleted := errors.Is(err, kerr.UnknownTopicOrPartition)
 	if deleted || (err == nil && ledger.ID(t.ID) != s.view.TopicIDs(r.Topic).Own) {
@@ -210,15 +211,16 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	begun := len(r.Groups) > 0 || r.State == ledger.Detached
 	var offsets map[int32][]*Offset
 	if r.State != ledger.Detached { // after the detach, a group without a stored translation has only the brokers' offsets
-		offsets = r.planMoves(groups)
+		offsets = r.planTranslations(groups)
 	}
 	if err := s.scanAll(ctx, r, parts, offsets, conf); err != nil {
 		return err
 	}
 	rewrite = rewrite && !*r.Same
-	r.findGroupWaitsInMoves(rewrite)
-	// Reattaching means that an undo was interrupted, and it must be finished first. A rewrite copies the visible records to new
-	// offsets, so groups whose offsets an earlier detach has begun to translate would point at the wrong records.
+	r.findGroupWaitsTranslated(rewrite)
+	// Reattaching means that an undo was interrupted, and that undo must be finished first. A rewrite is also refused if an earlier detach
+	// has begun to translate the groups' offsets. The rewrite would move the records to new offsets, so the translated offsets would be
+	// wrong.
 	if r.State == ledger.Reattaching || (rewrite && begun) {
 		r.addObstacle("its groups were translated for the log as it is: run %s first", problem.Run("detach --undo --topic", topic))
 	}
@@ -242,24 +244,24 @@ func (s *Session) check(ctx context.Context, r *Report, rewrite bool) error {
 	return nil
 }
 
-// planMoves adds a Move to the report for each group that has none in the ledger. It returns the offsets of the added moves by partition.
+// planTranslations adds a Translation to the report for each group that has none in the ledger. It returns the added offsets by partition.
 // Their New fields are not set yet.
-func (r *Report) planMoves(groups []group) map[int32][]*Offset {
+func (r *Report) planTranslations(groups []group) map[int32][]*Offset {
 	byPartition := map[int32][]*Offset{}
 	for _, g := range groups {
-		if g.isShareGroup() || slices.ContainsFunc(r.Groups, func(m Move) bool { return m.Group == g.Group }) {
+		if g.isShareGroup() || slices.ContainsFunc(r.Groups, func(m Translation) bool { return m.Group == g.Group }) {
 			continue
 		}
-		m := Move{Group: g.Group}
+		m := Translation{Group: g.Group}
 		for _, p := range slices.Sorted(maps.Keys(g.offsets)) {
 			o := &Offset{Partition: p, Old: g.offsets[p].At, OldEpoch: g.offsets[p].LeaderEpoch}
 			m.Offsets = append(m.Offsets, o)
 			byPartition[p] = append(byPartition[p], o)
 		}
-		r.unstoredMoves = append(r.unstoredMoves, m)
+		r.unstored = append(r.unstored, m)
 	}
-	r.Groups = append(r.Groups, r.unstoredMoves...)
-	slices.SortFunc(r.Groups, func(a, b Move) int { return cmp.Compare(a.Group, b.Group) })
+	r.Groups = append(r.Groups, r.unstored...)
+	slices.SortFunc(r.Groups, func(a, b Translation) int { return cmp.Compare(a.Group, b.Group) })
 	return byPartition
 }
 
@@ -296,8 +298,8 @@ func (s *Session) scanAll(ctx context.Context, r *Report, parts []*ledger.Partit
 	return nil
 }
 
-// checkInstances adds an obstacle for each instance that runs a different release than this command. An earlier release would ignore the
-// ledger note that closes the topic, and would mistake the brokers' offsets for the source's.
+// checkInstances adds an obstacle for each instance that runs a different release than this command. An earlier release would keep serving
+// the detached topic, because it ignores the detach's note in the ledger. It would also mistake the brokers' offsets for the source's.
 func (s *Session) checkInstances(r *Report) {
 	now := time.Now()
 	own := version.Release(version.String())
@@ -318,10 +320,10 @@ func (r *Report) checkMembers(groups []group) {
 	}
 }
 
-// checkOffsets adds an obstacle for each group whose next record is uncertain. The group's offset may lie beyond the end of the log or of
-// its leader epoch, or may not have been copied from the source yet.
+// checkOffsets adds an obstacle for each group whose committed offset can't be translated safely. The offset may lie beyond the end of the
+// log, or beyond the end of its leader epoch. Or the mirror may not have copied the offset from the source yet.
 func (s *Session) checkOffsets(r *Report) {
-	for _, m := range r.unstoredMoves {
+	for _, m := range r.unstored {
 		for _, o := range m.Offsets {
 			l := r.scans[o.Partition]
 			end := l.Log.NativeEnd(l.end)
@@ -376,7 +378,7 @@ func (r *Report) checkReaders(conf configs, groups []group) {
 		r.addObstacle("the topic is compacted, so its readers begin at the start: %s", remedy)
 		return
 	}
-	for _, m := range r.unstoredMoves {
+	for _, m := range r.unstored {
 		if i := slices.IndexFunc(m.Offsets, func(o *Offset) bool { return r.scans[o.Partition].differsFrom(o.New) }); i >= 0 {
 			r.addObstacle("group %s has not passed the differences in partition %d: let it read on through Lockstep, or %s",
 				problem.Quoted(m.Group), m.Offsets[i].Partition, remedy)

@@ -16,13 +16,13 @@ import (
 // through Lockstep.
 type Kind string
 
-// These are the kinds of difference. Lockstep hides the records of all kinds except Header.
+// These are the kinds of difference. Lockstep shows the records of the kind Header, and hides the records of all other kinds.
 const (
-	Own      Kind = "own"     // Lockstep's own records: the record of a failover, or filler
+	Own      Kind = "own"     // written by Lockstep itself, to mark a failover or for a fill
 	Copies   Kind = "copies"  // records that the log holds more than once
 	Diverged Kind = "cut"     // truncated by a failback or an unclean election, or written directly at the brokers
 	Deleted  Kind = "deleted" // below the source's log start offset
-	Header   Kind = "header"  // records with the header protocol.DeltaHeader
+	Header   Kind = "header"  // The records have a header that Lockstep has added, protocol.DeltaHeader.
 )
 
 // Difference summarises the records of one partition that, for one reason (Kind), look different at the brokers than through Lockstep. A
@@ -43,7 +43,8 @@ type Difference struct {
 // from those that clients see through Lockstep.
 type logScan struct {
 	*log
-	prefix        hiddenPrefix // the beginning of the log, which the scan skips if the detach will delete it
+	// prefix describes the hidden records at the beginning of the log. The scan skips them if the detach will delete them.
+	prefix        hiddenPrefix
 	differences   []Difference
 	bytes         int64 // total size of the visible batches
 	firstVisibleP int64 // the broker's offset of the first visible record, or the log's end if there is none
@@ -62,8 +63,8 @@ func (l *log) scan(ctx context.Context, offsets []*Offset) (*logScan, error) {
 		if r.From == 0 && r.Step == 0 {
 			out.firstVisibleV = r.To + 1
 		}
-		// A row maps the offsets From to To, as clients see them through Lockstep, to the brokers' offsets from New on. A row with a
-		// step of 0 covers a hole, so it can't show that a record has another offset at the brokers.
+		// A row of the translation table maps clients' offsets, From to To, to the brokers' offsets from New on. A row with a step of 0
+		// covers a hole. It has no records, so it doesn't count as a shift.
 		out.shifted = out.shifted || (r.Step != 0 && r.New != r.From)
 		for ; len(offsets) > 0 && offsets[0].Old <= r.To; offsets = offsets[1:] {
 			offsets[0].New = r.Translate(offsets[0].Old)
@@ -127,7 +128,7 @@ func (l *log) hiddenKind(b batch) Kind {
 	case last < l.Log.Start:
 		return Deleted
 	case chain.At(last) == b.Epoch, b.visibility == epoch.Late && b.Epoch > chain.Newest():
-		// the second condition matches batches that an unfinished rewrite has left behind
+		// The second condition matches the duplicates that an unfinished `detach --rewrite` has left behind.
 		return Copies
 	}
 	return Diverged

@@ -17,9 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Move is the list of one consumer group's committed offsets in one topic, before and after a detach. It is stored in the ledger, so that
-// the detach can be resumed or undone.
-type Move = ledger.GroupTranslation
+// Translation is the list of one consumer group's committed offsets in one topic, before and after a detach. It is stored in the ledger, so
+// that the detach can be resumed or undone.
+type Translation = ledger.GroupTranslation
 
 // Offset is a group's committed position in one partition, in two numberings: the offset that the group has through Lockstep, and the
 // matching offset at the brokers.
@@ -129,8 +129,9 @@ func (e *offsetError) Error() string {
 }
 func (e *offsetError) Unwrap() error { return e.err }
 
-// fetchOffsets reads a group's committed offsets. It fails while an open transaction may still commit an offset that is not translated. The
-// request lists each partition, because a request for all partitions would leave out those whose first commit is pending.
+// fetchOffsets reads a group's committed offsets. It fails while an open transaction has a pending offset commit, because that offset would
+// miss the translation. The request lists each partition, because a request for all partitions would leave out a partition whose first
+// commit is pending.
 func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string, into *kadm.Offsets) error {
 	asked := kmsg.OffsetFetchRequestGroup{Group: name, MemberEpoch: -1}
 	for _, topic := range topics {
@@ -170,9 +171,9 @@ func (s *Session) fetchOffsets(ctx context.Context, name string, topics []string
 	return kerr.ErrorForCode(resp.Groups[0].ErrorCode)
 }
 
-// moves returns the groups' offset translations that the ledger has for a topic.
-func (s *Session) moves(topic string) ([]Move, error) {
-	out := []Move{}
+// translations returns the groups' old and new offsets that the ledger has for a topic.
+func (s *Session) translations(topic string) ([]Translation, error) {
+	out := []Translation{}
 	prefix := s.view.GroupTranslationID(topic, "")
 	for _, n := range ledger.GroupTranslationNote.All(s.view) {
 		if strings.HasPrefix(n.ID, prefix) {
@@ -186,9 +187,9 @@ func (s *Session) moves(topic string) ([]Move, error) {
 	return out, nil
 }
 
-// storeMoves writes the moves to the ledger if keep is set. Otherwise it deletes them from the ledger.
-func (s *Session) storeMoves(ctx context.Context, topic string, moves []Move, keep bool) error {
-	return inParallel(ctx, moves, func(ctx context.Context, _ int, m Move) error {
+// storeTranslations writes the groups' old and new offsets to the ledger if keep is set. Otherwise it deletes them from the ledger.
+func (s *Session) storeTranslations(ctx context.Context, topic string, list []Translation, keep bool) error {
+	return inParallel(ctx, list, func(ctx context.Context, _ int, m Translation) error {
 		n := ledger.GroupTranslationNote.New(s.view.GroupTranslationID(topic, m.Group), m)
 		if !keep {
 			n = n.Tombstone()
@@ -202,7 +203,7 @@ func (s *Session) storeMoves(ctx context.Context, topic string, moves []Move, ke
 //
 // A new offset is committed without a leader epoch. The old epoch is higher than the brokers' epoch, so a consumer would wait for ever for
 // the brokers to reach it.
-func (s *Session) commit(ctx context.Context, topic string, m Move, undo bool) error {
+func (s *Session) commit(ctx context.Context, topic string, m Translation, undo bool) error {
 	g := group{ListedGroup: kadm.ListedGroup{Group: m.Group}}
 	return retry(ctx, func() error {
 		offsets, err := s.offsetsOf(ctx, g, topic)
@@ -242,8 +243,8 @@ func (s *Session) commit(ctx context.Context, topic string, m Move, undo bool) e
 	})
 }
 
-func (s *Session) commitAll(ctx context.Context, topic string, moves []Move, undo bool) error {
-	return inParallel(ctx, moves, func(ctx context.Context, _ int, m Move) error {
+func (s *Session) commitAll(ctx context.Context, topic string, list []Translation, undo bool) error {
+	return inParallel(ctx, list, func(ctx context.Context, _ int, m Translation) error {
 		if slices.Contains(s.o.SkipGroups, m.Group) {
 			return nil
 		}

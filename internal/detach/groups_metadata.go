@@ -36,9 +36,9 @@ func (r *Report) findGroupWaits(moved func(group string, partition int32, offset
 	}
 }
 
-// findGroupWaitsAtLevel sets r.GroupWaits for a topic that has been detached with the same offsets. A commit exactly at SameFrom counts as
-// moved too, because the log's end offset from before the detach is translated to SameFrom.
-func (r *Report) findGroupWaitsAtLevel() {
+// findGroupWaitsSameOffsets sets r.GroupWaits for a topic that has been detached with the same offsets. The detach has changed the offsets
+// below r.SameFrom. A commit exactly at SameFrom counts as changed too, because the log's former end offset is translated to SameFrom.
+func (r *Report) findGroupWaitsSameOffsets() {
 	d := ledger.Detachment{SameOffsetsFrom: r.SameFrom}
 	r.findGroupWaits(func(_ string, partition int32, offset int64) bool {
 		level := d.SameFrom(partition)
@@ -46,19 +46,20 @@ func (r *Report) findGroupWaitsAtLevel() {
 	})
 }
 
-// findGroupWaitsInMoves sets r.GroupWaits for a topic whose offsets are translated. Even an unchanged offset counts as moved if other
-// records of the partition get different offsets. With a rewrite, every offset counts as moved.
-func (r *Report) findGroupWaitsInMoves(rewrite bool) {
-	moves := map[string][]*Offset{}
+// findGroupWaitsTranslated sets r.GroupWaits for a topic whose offsets are translated. A commit's metadata may refer to the records after
+// the committed offset. So a commit is affected if any record of its partition gets a different offset. With a rewrite, every commit is
+// affected.
+func (r *Report) findGroupWaitsTranslated(rewrite bool) {
+	byGroup := map[string][]*Offset{}
 	for _, m := range r.Groups {
-		moves[m.Group] = m.Offsets
+		byGroup[m.Group] = m.Offsets
 	}
 	r.findGroupWaits(func(group string, partition int32, offset int64) bool {
-		i := slices.IndexFunc(moves[group], func(o *Offset) bool { return o.Partition == partition })
+		i := slices.IndexFunc(byGroup[group], func(o *Offset) bool { return o.Partition == partition })
 		if i < 0 {
 			return false // the group's first commit in this partition was made at the brokers
 		}
-		o := moves[group][i]
+		o := byGroup[group][i]
 		if r.State == ledger.Detached && offset != o.New {
 			return false // the group has committed at the brokers since the detach
 		}

@@ -84,10 +84,10 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 		pause.inDoubt = true
 		if err := pause.updateNotes(ctx, func(r *Report, d *ledger.Detachment) {
 			if d.Step != ledger.Detached {
-				skipped := s.skipped(r.Topic, same[r.Topic])
+				starts := s.jumpStarts(r.Topic, same[r.Topic])
 				d.Step = ledger.Detached
 				d.SameOffsetsFrom = same[r.Topic]
-				d.JumpStarts = skipped
+				d.JumpStarts = starts
 			}
 		}); err != nil {
 			return err
@@ -97,7 +97,7 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 			return err
 		}
 		s.reportProgress("letting the groups go on")
-		if err := pause.deleteMoves(ctx); err != nil {
+		if err := pause.deleteTranslations(ctx); err != nil {
 			return err
 		}
 		pause.inDoubt = false
@@ -105,8 +105,8 @@ func (s *Session) level(ctx context.Context, reports []*Report) error {
 	})
 }
 
-// sameFrom returns, by partition, the first offset that is the same through Lockstep and at the brokers
-// (ledger.Detachment.SameOffsetsFrom). The topic's offsets must already have jumped forward.
+// sameFrom returns, by partition, the first offset that is the same through Lockstep and at the brokers. The caller must first have made
+// clients' offsets jump forward to the brokers' offsets (see levelLogs).
 func (s *Session) sameFrom(r *Report) []int64 {
 	if r.State == ledger.Detached {
 		return r.SameFrom
@@ -120,21 +120,21 @@ func (s *Session) sameFrom(r *Report) []int64 {
 	return same
 }
 
-// skipped returns, by partition, the offset at which the forward jump begins (ledger.Detachment.JumpStarts). The topic's offsets must
-// already have jumped.
-func (s *Session) skipped(topic string, same []int64) []int64 {
-	skipped := slices.Clone(same)
+// jumpStarts returns, by partition, the offset from which the detach has made clients' offsets jump forward to the brokers' offsets. It
+// must be called after levelLogs. The result is stored in ledger.Detachment.JumpStarts.
+func (s *Session) jumpStarts(topic string, same []int64) []int64 {
+	starts := slices.Clone(same)
 	for i := range same {
-		// Earlier releases move a consumer across the jump with an empty batch. A jump of more than MaxInt32 offsets needs several batches,
-		// and between them the consumer's position would lie inside the jump.
+		// Leave out a jump of more than MaxInt32 offsets. Earlier releases move a consumer across a jump by sending it an empty batch, and
+		// such a long jump needs several batches. Between these batches, the consumer's position would lie inside the jump.
 		if from := s.view.Partition(topic, int32(i)).Log.Skipped(); from < same[i] && same[i]-from <= math.MaxInt32 {
-			skipped[i] = from
+			starts[i] = from
 		}
 	}
-	if slices.Equal(skipped, same) {
+	if slices.Equal(starts, same) {
 		return nil
 	}
-	return skipped
+	return starts
 }
 
 // differsBeforeJump reports whether any offset that clients may have stored is different at the brokers. The detach makes the offsets that
@@ -144,15 +144,14 @@ func (s *logScan) differsBeforeJump() bool {
 		// The scan has found a record with a different offset at the brokers.
 		return true
 	}
-	// An earlier command may have made the offsets jump in a log whose records have since been deleted. The start of the newest span (range
-	// of the log) shows this. After a failover, that span begins where the copy ended, at Left.Offset. After a jump, it begins at a higher
-	// offset.
+	// An earlier command may have made the offsets jump, and the records from before the jump may have been deleted since. The start of the
+	// newest span (range of the log) still shows the jump. Without a jump, that span begins where mirroring ended, at Left.Offset.
 	failoverKnown := s.Left != nil && s.Left.Offset >= 0
 	return failoverKnown && s.Left.Offset != s.Log.Open().VStart
 }
 
-// levelLogs stores each partition's offset jump in the ledger. When every instance has acknowledged the change, it lets the producers
-// continue.
+// levelLogs makes the offsets that clients see in each partition jump forward to the broker's offsets, by storing the jump in the ledger.
+// When every instance has acknowledged the change, levelLogs lets the producers continue.
 func (h *clientPause) levelLogs(ctx context.Context, parts []*ledger.Partition) error {
 	if len(parts) == 0 {
 		return nil
@@ -179,8 +178,8 @@ func (h *clientPause) levelLogs(ctx context.Context, parts []*ledger.Partition) 
 	for ledgerPartition, which := range byLedgerPartition {
 		g.Go(func() error {
 			return retry(ctx, func() error {
-				// After a migration, it may be that no instance owns this ledger partition. If an instance does own it, that instance
-				// acquires it again afterwards (M19).
+				// Acquire the ledger partition, so that this command can write to it. After a migration, it might have no owner. An
+				// instance that does own it acquires it again afterwards (M19).
 				if err := s.writer.Acquire(ctx, ledgerPartition); err != nil {
 					return err
 				}
@@ -199,8 +198,8 @@ func (h *clientPause) levelLogs(ctx context.Context, parts []*ledger.Partition) 
 	return h.updateNotes(ctx, func(_ *Report, d *ledger.Detachment) { d.PauseWrites = false })
 }
 
-// planLevel returns a partition's current log, and the offset mapping (next) in which the offsets that clients see have jumped to the
-// broker's offsets.
+// planLevel returns a partition's current log, and its next offset mapping. In that mapping, clients see the broker's own offsets from the
+// log's current end on.
 func (s *Session) planLevel(ctx context.Context, p *ledger.Partition) (l *log, next *epoch.Log, err error) {
 	err = retry(ctx, func() error {
 		l, err = s.open(ctx, p.Topic, p.Partition)
@@ -280,8 +279,8 @@ func (l *log) storeLevel(ctx context.Context, next *epoch.Log) error {
 	return nil
 }
 
-// unlevel undoes a detach with the same offsets. The jump stays in the log as a hole, so only the offsets below the jump change their
-// meaning.
+// unlevel undoes a detach with the same offsets. That detach has made clients' offsets jump forward, and the skipped offsets remain as a
+// hole. So the undo changes the meaning only of the offsets from before the jump.
 func (s *Session) unlevel(ctx context.Context, r *Report) error {
 	return s.withClientsPaused(ctx, []*Report{r}, false, func(ctx context.Context, pause *clientPause) error {
 		groups, err := s.groups(ctx, []string{r.Topic})
@@ -308,7 +307,7 @@ func (s *Session) unlevel(ctx context.Context, r *Report) error {
 				commits = append(commits, c)
 			}
 		}
-		if err := errors.Join(s.commitLevelled(ctx, r.Topic, commits), pause.deleteMoves(ctx)); err != nil {
+		if err := errors.Join(s.commitLevelled(ctx, r.Topic, commits), pause.deleteTranslations(ctx)); err != nil {
 			return err
 		}
 		pause.inDoubt = true

@@ -17,13 +17,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Wait describes a partition for which applications that store their own offsets must stay on Lockstep after a detach. The detach made the
-// partition's offsets jump forward, and a stored offset from before the jump would be wrong at the brokers.
-type Wait struct {
+// PartitionWait describes a detached partition that isn't ready yet for applications that store their own offsets. The detach has made the
+// partition's offsets jump forward. An offset that was stored before the jump would be wrong at the brokers, so these applications must
+// stay on Lockstep for now.
+type PartitionWait struct {
 	Partition int32 `json:"partition"`
-	// NeedsRecord means that no record has been written to the partition since the jump.
+	// NeedsRecord means that no record has been written to the partition since the detach made its offsets jump.
 	NeedsRecord bool `json:"record,omitempty"`
-	// Readers are the ids of the clients that still read records from before the jump through Lockstep.
+	// Readers are the ids of the clients that still read records from before the detach through Lockstep.
 	Readers []string `json:"readers,omitempty"`
 	// Instances are the instances that have not reported which clients read through them.
 	Instances []string `json:"instances,omitempty"`
@@ -45,8 +46,8 @@ func (s *Session) checkLevel(ctx context.Context, r *Report, parts []*ledger.Par
 			return nil
 		}
 	}
-	r.Groups = []Move{} // ignore the translations that an interrupted command has stored
-	if err := s.scanAll(ctx, r, parts, r.planMoves(r.groups), conf); err != nil {
+	r.Groups = []Translation{} // ignore the translations that an interrupted command has stored
+	if err := s.scanAll(ctx, r, parts, r.planTranslations(r.groups), conf); err != nil {
 		return err
 	}
 	r.Jumps = slices.ContainsFunc(r.scans, (*logScan).differsBeforeJump)
@@ -75,18 +76,20 @@ func (s *Session) checkDetached(ctx context.Context, r *Report) error {
 	return s.findWaits(ctx, r)
 }
 
-// findWaits sets r.Waits and r.GroupWaits, for the partitions whose records from before the jump have different offsets at the brokers. An
-// application stores the offset after the last record that it has read or written. So its stored offset can be beyond the jump only if a
-// record has been written since.
+// findWaits sets r.Waits and r.GroupWaits. They concern the partitions in which the records from before the detach have different offsets
+// at the brokers.
+//
+// An application stores the offset after the last record that it has read or written. So its stored offset can be valid at the brokers only
+// if a record has been written since the detach.
 func (s *Session) findWaits(ctx context.Context, r *Report) error {
-	r.findGroupWaitsAtLevel()
+	r.findGroupWaitsSameOffsets()
 	census := clientnote.All(s.view, time.Now())
-	waits := make([]Wait, len(r.SameFrom))
+	waits := make([]PartitionWait, len(r.SameFrom))
 	err := inParallel(ctx, r.SameFrom, func(ctx context.Context, i int, same int64) error {
 		if same == 0 {
 			return nil
 		}
-		w := Wait{Partition: int32(i), Instances: census.Silent}
+		w := PartitionWait{Partition: int32(i), Instances: census.Silent}
 		for _, st := range census.Stragglers {
 			if st.Topic == r.Topic && st.Partition == w.Partition {
 				w.Readers = append(w.Readers, st.Client)
@@ -105,7 +108,7 @@ func (s *Session) findWaits(ctx context.Context, r *Report) error {
 		waits[i] = w
 		return err
 	})
-	r.Waits = slices.DeleteFunc(waits, func(w Wait) bool { return !w.NeedsRecord && len(w.Readers)+len(w.Instances) == 0 })
+	r.Waits = slices.DeleteFunc(waits, func(w PartitionWait) bool { return !w.NeedsRecord && len(w.Readers)+len(w.Instances) == 0 })
 	return err
 }
 

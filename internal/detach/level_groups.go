@@ -39,7 +39,7 @@ func (h *clientPause) planCommits(ctx context.Context, same map[string][]int64) 
 	notes := map[string]*ledger.Note{}
 	for _, r := range h.reports {
 		r.groups = groups[r.Topic] // the groups may have committed since the check
-		stored, err := s.moves(r.Topic)
+		stored, err := s.translations(r.Topic)
 		if err != nil {
 			return nil, err
 		}
@@ -58,12 +58,12 @@ func (h *clientPause) planCommits(ctx context.Context, same map[string][]int64) 
 				notes[id] = ledger.GroupTranslationNote.New(id, m)
 			}
 		}
-		moves := map[string][]*Offset{}
+		byGroup := map[string][]*Offset{}
 		for _, m := range r.Groups {
-			moves[m.Group] = m.Offsets
+			byGroup[m.Group] = m.Offsets
 		}
 		for _, g := range groups[r.Topic] {
-			for _, o := range moves[g.Group] {
+			for _, o := range byGroup[g.Group] {
 				if now, ok := g.offsets[o.Partition]; ok && needsCommit(now, o) {
 					c := commits[g.Group]
 					now.At = o.New
@@ -94,12 +94,12 @@ func needsCommit(committed kadm.Offset, o *Offset) bool {
 	return committed.LeaderEpoch >= 0 && committed.LeaderEpoch == o.OldEpoch
 }
 
-// translateOffsets translates each group's committed offsets in a topic to the brokers' offsets. The topic's offsets must already have
-// jumped forward.
-func (s *Session) translateOffsets(ctx context.Context, topic string, groups []group, d ledger.Detachment) ([]Move, error) {
-	plan := Report{Groups: []Move{}}
+// translateOffsets translates each group's committed offsets in a topic to the brokers' offsets. It must be called after levelLogs has made
+// the topic's offsets jump forward.
+func (s *Session) translateOffsets(ctx context.Context, topic string, groups []group, d ledger.Detachment) ([]Translation, error) {
+	plan := Report{Groups: []Translation{}}
 	var all []*Offset
-	for _, offsets := range plan.planMoves(groups) {
+	for _, offsets := range plan.planTranslations(groups) {
 		all = append(all, offsets...)
 	}
 	return plan.Groups, inParallel(ctx, all, func(ctx context.Context, _ int, o *Offset) error {
@@ -118,11 +118,11 @@ func (s *Session) translateOffsets(ctx context.Context, topic string, groups []g
 	})
 }
 
-// deleteMoves deletes the offset translations of the paused topics from the ledger.
-func (h *clientPause) deleteMoves(ctx context.Context) error {
+// deleteTranslations deletes the groups' old and new offsets in the paused topics from the ledger.
+func (h *clientPause) deleteTranslations(ctx context.Context) error {
 	var notes []*ledger.Note
 	for _, r := range h.reports {
-		stored, err := h.s.moves(r.Topic)
+		stored, err := h.s.translations(r.Topic)
 		if err != nil {
 			return err
 		}
@@ -136,9 +136,10 @@ func (h *clientPause) deleteMoves(ctx context.Context) error {
 // maxGroupsPerTxn limits the number of groups in one transaction, so that a command that runs out of time has still made progress.
 const maxGroupsPerTxn = 50
 
-// commitLevelled commits the new offsets, and waits until they are in effect. It also commits for groups with running members. The members
-// themselves would never replace the offset of a partition that gets no records, and that offset's leader epoch would stall them at the
-// brokers.
+// commitLevelled commits the groups' new offsets, and waits until they are in effect.
+//
+// It also commits for groups with running members, because members never commit again in a partition that gets no records. The old commit's
+// leader epoch would then stall the members when they move to the brokers.
 //
 // name becomes part of the transactional id, so commands that run concurrently on different topics must pass different names.
 func (s *Session) commitLevelled(ctx context.Context, name string, commits []pendingCommit) error {

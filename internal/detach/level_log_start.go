@@ -19,18 +19,20 @@ import (
 // last copies of records that the source has lost. So the operator must consent, unless the records are of no value to anybody.
 
 // hiddenPrefix describes the records at the beginning of a broker's log that lie below the log start offset that clients see. They are left
-// over from the fill, or the source has deleted them. A detach deletes them, because the brokers would show them.
+// over from the fill, or the source has deleted them. A detach uses it to decide whether to delete these records, which the brokers would
+// show to consumers.
 type hiddenPrefix struct {
 	end     int64 // the broker's offset after the prefix; 0 if there is no prefix
 	records int64 // number of records, not counting filler
-	bytes   int64 // size of the prefix's batches that only the log start offset hides
-	// unexpired counts the records that retention would not delete yet, except those of the last batch. Batches are mirrored and deleted
-	// whole, so it is normal that one such batch remains.
+	bytes   int64 // the total size of the batches that would be visible if they weren't below the log start offset
+	// unexpired counts the prefix's records that retention would not delete yet. The last batch is not counted: batches are mirrored and
+	// deleted whole, so it is normal that one batch remains.
 	unexpired  int64
 	willDelete bool // the detach will delete the prefix
 }
 
-// findPrefix reads the log from its start, up to the first record that is neither filler nor deleted by the source.
+// findPrefix reads the hidden records at the beginning of the log: the fill's empty records, and the records that the source has deleted.
+// It stops at the first other record.
 func (l *log) findPrefix(ctx context.Context, conf configs) (f hiddenPrefix, _ error) {
 	expired := int64(-1)
 	if ms, err := strconv.ParseInt(conf.get("retention.ms"), 10, 64); err == nil && ms >= 0 && conf.hasPolicy("delete") {
@@ -80,7 +82,8 @@ func (l *log) findPrefix(ctx context.Context, conf configs) (f hiddenPrefix, _ e
 	return f, err
 }
 
-// scanAfterPrefix scans the log as it will be after the detach. It skips the hidden prefix if the detach will delete the prefix.
+// scanAfterPrefix scans the log as it will be after the detach. It skips the hidden records at the log's beginning if the detach will
+// delete them.
 func (l *log) scanAfterPrefix(ctx context.Context, offsets []*Offset, conf configs) (*logScan, error) {
 	if conf.hasPolicy("compact") && !conf.hasPolicy("delete") { // the brokers refuse DeleteRecords for such a topic
 		return l.scan(ctx, offsets)
@@ -97,9 +100,9 @@ func (l *log) scanAfterPrefix(ctx context.Context, offsets []*Offset, conf confi
 	if err != nil {
 		return nil, err
 	}
-	// The source has deleted f.unexpired records before their time limit, which normally needs the operator's consent. But retention.bytes
-	// deletes young records too, and the two clusters end their segments at different offsets. So if the rest of the log reaches half of
-	// retention.bytes, assume that retention has deleted the records.
+	// The source has deleted f.unexpired records before they reached retention.ms. Deleting their copies normally needs the operator's
+	// consent. But retention.bytes deletes young records too, and the two clusters end their segments at different offsets. So if the rest
+	// of the log reaches half of retention.bytes, assume that retention has deleted the records.
 	limit, err := strconv.ParseInt(conf.get("retention.bytes"), 10, 64)
 	sizeLimited := err == nil && limit >= 0 && conf.hasPolicy("delete")
 	if sizeLimited && found.bytes-f.bytes >= limit/2 {
@@ -109,8 +112,8 @@ func (l *log) scanAfterPrefix(ctx context.Context, offsets []*Offset, conf confi
 	return found, nil
 }
 
-// checkPrefixes adds an obstacle if the detach would make deleted records readable again, or if Lockstep's user has no right to delete
-// them.
+// checkPrefixes adds an obstacle if the detach would make records readable again that the source has deleted. It also adds an obstacle if
+// the detach must delete records, and Lockstep's user lacks the right to do so.
 func (s *Session) checkPrefixes(ctx context.Context, r *Report) error {
 	wouldReappear := func(found *logScan) bool { return found.prefix.unexpired > 0 && !found.prefix.willDelete }
 	if i := slices.IndexFunc(r.scans, wouldReappear); i >= 0 && !s.o.AsIs {
@@ -128,8 +131,8 @@ func (s *Session) checkPrefixes(ctx context.Context, r *Report) error {
 	return err
 }
 
-// deletePrefixes deletes the records below the log start offset that clients see. It runs before the offsets jump forward, so that a
-// repeated command still finds the records that are left.
+// deletePrefixes deletes the records below the log start offset that clients see. It runs before the detach changes the topic's offsets, so
+// that a repeated command can still find and delete any remaining records.
 func (s *Session) deletePrefixes(ctx context.Context, r *Report) error {
 	return inParallel(ctx, r.scans, func(ctx context.Context, _ int, l *logScan) error {
 		if !l.prefix.willDelete {

@@ -21,8 +21,8 @@ var errPauseTimeout = fmt.Errorf("clients may wait for %v, and that was not enou
 type clientPause struct {
 	s       *Session
 	reports []*Report
-	// inDoubt is set while some instance may not have read a ledger write of the detach, or the write may still be in flight. The command
-	// must not end the pause then, so clients wait until the pause expires.
+	// inDoubt is set while a ledger write of the detach may still be in flight, or may not have reached every instance. The command must
+	// not end the pause then, so clients wait until the pause expires.
 	inDoubt bool
 }
 

@@ -114,8 +114,8 @@ func (l *log) listOffset(ctx context.Context, m logread.OffsetSpec, into *int64)
 	return err
 }
 
-// checkNoLoss fails if an unclean leader election has removed records from before the log's newest span (range), and no instance has
-// corrected the ledger yet (H4).
+// checkNoLoss fails if an unclean leader election has removed records, and no instance has corrected the ledger yet (H4). Only records from
+// before the log's newest span count. That span is the range of the log to which clients now write.
 func (l *log) checkNoLoss(ctx context.Context) error {
 	span := l.Log.Open()
 	kept := l.end
@@ -156,8 +156,8 @@ func (b batch) asClientsSee(r *protocol.Recoder) (protocol.Batch, error) {
 // each calls f for each batch from the log's start up to the broker's offset end. If committed is set, end must not exceed the last stable
 // offset.
 func (l *log) each(ctx context.Context, end int64, committed bool, f func(batch) error) error {
-	// Tolerate gaps below the newest span (range of the log). The mirror has already checked those batches, so only the log cleaner can
-	// have made a gap.
+	// Tolerate missing offsets in the part of the log that is no longer written to. The mirror has already checked those batches, so only
+	// the log cleaner can have made a gap.
 	walker := l.Log.Walk(0, false).Lenient(l.Log.Open().PStart)
 	return logread.Each(l.start, end, func(at int64) (logread.Chunk, error) {
 		c, err := l.read(ctx, at, end, committed)
@@ -181,7 +181,7 @@ func (b *batch) classify(l *epoch.Log, w *epoch.Walker) error {
 	h := logread.Header(b.Batch)
 	b.flags = h.Flags
 	if i := l.SpanAtP(h.P); i >= 0 && l.Spans[i].PEnd >= 0 && h.P >= l.Spans[i].PEnd {
-		// the proxy skips the batches beyond a span's end (M7)
+		// The batch lies beyond the end of its span (a range of the log in the ledger), so the proxy skips it (M7).
 		b.Placed, _ = l.Classify(h)
 		b.visibility = epoch.DeadRange
 		return nil

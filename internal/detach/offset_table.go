@@ -71,14 +71,14 @@ func (t *tableBuilder) addRow(r Row) error {
 	return nil
 }
 
-// finish adds the row for the newest span (range of the log), and emits the remaining rows. That row has no end, because producers may
-// still write.
+// finish adds the row for the part of the log to which clients now write, and emits the remaining rows. That row has no upper limit,
+// because producers may still write.
 func (t *tableBuilder) finish() error {
 	p := max(t.Log.Open().PStart, t.start)
 	open := Row{From: t.Log.NativeEnd(p), To: math.MaxInt64, New: p, Step: 1}
 	if d := t.s.view.Detachment(t.Topic); d.InJump(t.Partition, &t.Log, t.Log.Open().VStart-1) {
-		// The end offset from before the jump translates to the start of the newest span. All higher offsets are already the brokers'
-		// offsets.
+		// The detach has made clients' offsets jump forward. The log's end offset from before the jump translates to the first offset after
+		// the jump. All higher offsets are already the brokers' offsets.
 		end := d.JumpStarts[t.Partition]
 		if err := t.addRow(Row{From: end, To: end, New: p}); err != nil {
 			return err

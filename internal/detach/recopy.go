@@ -46,7 +46,8 @@ type RecopyOptions struct {
 	DiscardLocal bool // delete the copy even if it has records or offsets that the source lacks
 }
 
-// Shifted reports whether a partition that has not failed over no longer has the source's offsets at the destination's brokers.
+// Shifted reports whether a partition's records have higher offsets at the destination's brokers than on the source, despite the fill. It
+// returns false for a STOPPED partition.
 func (s *Session) Shifted(p *ledger.Partition) bool {
 	return s.view.Fill(p.Topic, p.Partition).Shifted(p) && p.Record.State != epoch.StateStopped
 }
@@ -112,7 +113,8 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 		return fmt.Errorf("note the recopy in the ledger: %w", err)
 	}
 	resp, err := s.adm.DeleteTopic(ctx, r.Topic)
-	if resp.Err != nil { // The broker has refused the deletion. If no response had arrived, the copy might be gone all the same.
+	if resp.Err != nil {
+		// Cancel the recopy only if the broker has refused the deletion. Without a response, the copy may have been deleted.
 		_ = s.writer.PutNotes(ctx, deletenote.CancelRecopy(r.Topic)) // if this write fails, the ledger note expires by itself
 	}
 	if err != nil {
@@ -124,7 +126,7 @@ func (s *Session) recopy(ctx context.Context, o RecopyOptions, r *Recopy, groups
 }
 
 // awaitDeletionNoticed waits until the ledger shows that the copy is deleted, so that `lockstep status` is correct right after the command.
-// If no instance is running, the wait times out. That is harmless, because no verdict is given without an instance either.
+// If no instance is running, the wait times out. That is harmless, because `lockstep status` then gives no verdict.
 func (s *Session) awaitDeletionNoticed(ctx context.Context, topic string, deleted ledger.ID) {
 	ctx, cancel := context.WithTimeout(ctx, timing.Lease)
 	defer cancel()
@@ -135,8 +137,7 @@ func (s *Session) awaitDeletionNoticed(ctx context.Context, topic string, delete
 	}
 }
 
-// mirroringPartitions returns a topic's partitions. It fails unless all of them are MIRRORING, and neither a failover nor a switch is under
-// way.
+// mirroringPartitions returns a topic's partitions. It fails if a partition is not MIRRORING, or if a failover or a switch is under way.
 func (s *Session) mirroringPartitions(topic string) ([]*ledger.Partition, error) {
 	parts := s.partitionsOf(topic)
 	if !s.view.Fresh() || len(parts) == 0 {
@@ -163,8 +164,8 @@ func (s *Session) mirroringPartitions(topic string) ([]*ledger.Partition, error)
 	return parts, nil
 }
 
-// sourceStarts returns the log start offsets of a topic on the source. It fails if the source's topic is not the topic that was mirrored,
-// or if one of its logs ends before the copy's log.
+// sourceStarts returns the log start offsets of a topic on the source. It fails if the source now has a different topic of that name, or if
+// a source partition ends before its copy.
 func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Partition) (starts ask.ListedOffsets, _ error) {
 	r := parts[0].Record
 	var ends ask.ListedOffsets
@@ -177,7 +178,7 @@ func sourceStarts(ctx context.Context, source *kgo.Client, parts []*ledger.Parti
 		return starts, fmt.Errorf("the source doesn't show the topic, so the copy may be the only one: %w", err)
 	}
 	id := ledger.ID(md.Topic(r.Topic).ID)
-	// The topic is not the mirrored topic if the cluster id or the topic id differs from the ledger's. The ledger may lack the topic id.
+	// If the cluster id or the topic id differs from the id in the ledger, this is a different topic. The ledger may lack the topic id.
 	if md.Cluster != r.SourceCluster || (!r.SourceTopicID.IsZero() && id != r.SourceTopicID) {
 		return starts, problem.Errorf("the source has another topic of that name, so the copy may be the only one: look at %s",
 			problem.Run("status"))
@@ -236,8 +237,8 @@ func (s *Session) checkDivergedRecords(ctx context.Context, r *Recopy, parts []*
 		if err != nil {
 			return fmt.Errorf("%s: %w", l, err)
 		}
-		// The mirror is still running, so read the partition's state in the ledger again. Only a state that is newer than l.end lists all
-		// leader epochs below l.end.
+		// Read the partition's state from the ledger again, because the mirror is still running. The state lists all leader epochs below
+		// l.end only if it was read after l.end.
 		if now := s.view.Partition(topic, p.Partition); now != nil && now.Record != nil && now.Log.Open() != nil {
 			l.PartitionState = now.Record
 		}

@@ -30,11 +30,12 @@ import (
 // rewriteJob holds the parameters for rewriting one topic. A rewrite (`lockstep detach --rewrite`) replaces each partition's log with a
 // copy that has no hidden records.
 type rewriteJob struct {
-	topic             string
-	conf              configs           // the topic's configs when the command began
-	original          map[string]string // the original values of the configs that the rewrite overrides; "" means not set
-	undoing           bool
-	overridesReverted bool // an earlier command began the rewrite, but its config overrides were no longer in effect
+	topic    string
+	conf     configs           // the topic's configs when the command began
+	original map[string]string // the original values of the configs that the rewrite overrides; "" means not set
+	undoing  bool
+	// overridesReverted means that an earlier command began the rewrite, and that the configs which it overrode are no longer in effect.
+	overridesReverted bool
 }
 
 // rewrite rewrites a topic that is closed at the proxies. The topic's detach step goes through Rewriting to Detaching. If undoing is set,
@@ -87,7 +88,7 @@ func (s *Session) rewrite(ctx context.Context, topic string, undoing bool) error
 	return s.setStep(ctx, topic, ledger.Detaching, nil)
 }
 
-// rewriteAll rewrites the partitions in which the brokers still show other records than Lockstep does.
+// rewriteAll rewrites each partition in which consumers would still get different records at the brokers than through Lockstep.
 func (s *Session) rewriteAll(ctx context.Context, job rewriteJob) error {
 	topic, original := job.topic, job.original
 	s.reportProgress("%s: switching retention and compaction off", topic)
@@ -189,7 +190,7 @@ func (c *copier) replace(ctx context.Context) error {
 	return c.trim(ctx, c.span.PStart)
 }
 
-// store replaces the partition's offset mapping (its virtual log) in the ledger with next.
+// store writes next to the ledger, as the partition's mapping from the broker's offsets to the offsets that clients see.
 func (l *log) store(ctx context.Context, next *epoch.Log) error {
 	s := l.s
 	note := ledger.RewrittenNote.New(l.Key(), ledger.RewrittenLog{Lineage: l.Lineage, Gen: l.Log.LastGen})
@@ -204,8 +205,8 @@ func (l *log) store(ctx context.Context, next *epoch.Log) error {
 		if err := s.checkNotTakenOver(ctx, l.Topic); err != nil {
 			return err
 		}
-		// After a migration, it may be that no instance owns this ledger partition. If an instance does own it, Kafka fences that instance,
-		// which then acquires the partition again (M19).
+		// Acquire the ledger partition, so that this command can write to it. After a migration, it might have no owner. If an instance
+		// does own it, Kafka fences that instance, which then acquires the partition again (M19).
 		if err := s.writer.Acquire(ctx, ledger.PartitionOf(l.Topic, l.Partition)); err != nil {
 			return err
 		}

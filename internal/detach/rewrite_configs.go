@@ -109,8 +109,8 @@ func (s *Session) originalConfigs(ctx context.Context, topic string, now configs
 	return granted, nil
 }
 
-// canPad reports whether the topic has small segments during a rewrite, which the padding needs. original holds the configs that the
-// rewrite overrides.
+// canPad reports whether the topic has small segments during a rewrite. The rewrite needs them to force the start of a new segment (see
+// copier.pad). original holds the configs that the rewrite overrides.
 func (c configs) canPad(original map[string]string) bool {
 	_, changed := original["segment.bytes"]
 	return changed || c.get("segment.bytes") == strconv.Itoa(smallSegment)
@@ -131,8 +131,9 @@ func (c configs) revertedKeys(original map[string]string) (keys []string) {
 // by default.
 const overrideCheckInterval = time.Second
 
-// keepOverrides sets the config overrides again whenever somebody reverts them, until the returned function is called. The log cleaner then
-// rarely gets to remove records. If it does, only the comparison with the first try detects the loss (see firstTry).
+// keepOverrides sets the rewrite's config overrides again whenever somebody reverts them, until the returned function is called. That makes
+// it unlikely that retention or compaction removes records during the rewrite. A loss is detected only by the comparison with the records
+// from before the rewrite (see firstTry).
 func (s *Session) keepOverrides(ctx context.Context, topic string, original map[string]string) (end func()) {
 	// done is not a context, because a cancelled request could still take effect after the configs are restored.
 	done := make(chan struct{})
@@ -244,8 +245,8 @@ func (c configs) policyAfter(original map[string]string) string {
 	return ""
 }
 
-// onlyConfigsLeft reports whether an earlier command has rewritten all partitions, so that only the configs remain to be restored.
-// Overriding the configs again would then undo what an operator has restored by hand.
+// onlyConfigsLeft reports whether an earlier command has rewritten all partitions, so that only the configs remain to be restored. The
+// caller must not override the configs again in that case, because an operator may have restored them by hand.
 func (s *Session) onlyConfigsLeft(ctx context.Context, job rewriteJob) bool {
 	r := &Report{Topic: job.topic}
 	return job.overridesReverted && s.scanAll(ctx, r, s.partitionsOf(job.topic), nil, job.conf) == nil && *r.Same
@@ -270,8 +271,8 @@ func (s *Session) checkBrokerConfigs(ctx context.Context, broker int32, topic st
 		return retriableError{err}
 	}
 	for _, c := range changes {
-		// Own says whether the topic itself sets the config. A change without a value removes that setting, and any other change must show
-		// up with its value.
+		// Own says whether the topic itself sets the config. After a change without a value, the config must be unset. After any other
+		// change, it must have the new value.
 		set := all[topic].Own[c.Name]
 		shouldBeSet := c.Value != nil
 		if set != shouldBeSet || (set && all[topic].Values[c.Name] != *c.Value) {

@@ -32,10 +32,12 @@ type copier struct {
 	compacted bool             // the topic is compacted before and after the rewrite
 	gathered  []protocol.Batch // consecutive batches that will be merged into one
 	size      int              // total size of the gathered batches
-	stamp     protocol.Stamp   // the header stamp for the gathered batches, without their offsets
+	// stamp holds the fields that will be encoded in the headers of the gathered batches, except for the offsets.
+	stamp protocol.Stamp
 
-	first    *firstTry
-	earlier  []int64      // the broker's start offsets of earlier tries' copies, which are read in addition to the log
+	first *firstTry
+	// earlier holds the broker's offsets at which the copies of earlier tries begin. These copies supply records that the log has lost.
+	earlier  []int64
 	expected recordDigest // the digest that the records below first.End must have
 }
 
@@ -46,8 +48,9 @@ func (l *log) newCopier(job rewriteJob) (c *copier, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("max.message.bytes of topic %s: %w", c.Topic, err)
 	}
-	// The copy reuses the log's generation (the span number in batch headers), because the ledger notes about producers refer to it. A
-	// delayed write of that generation can't become visible, because each batch of the copy must land exactly at the expected offset.
+	// Each copied batch has a generation number in its header. The copy reuses the log's current number, because the ledger's notes about
+	// producers refer to that number. A delayed write with the same number can't become visible, because each batch of the copy must land
+	// exactly at the expected offset.
 	c.span = epoch.Span{Kind: epoch.Mirrored, Gen: l.Log.LastGen, VStart: -1, PStart: l.end, PEnd: l.end, PEpoch: l.leader.LeaderEpoch}
 	if first := l.Log.Spans[0]; l.start <= first.PStart {
 		c.setStart(first.VStart)
@@ -120,8 +123,8 @@ func (c *copier) setStart(v int64) {
 	}
 }
 
-// firstKept returns the first offset of a visible batch that neither the source nor the destination's brokers have deleted. The result is
-// an offset as clients see it.
+// firstKept returns the first offset of a visible batch that still exists both on the source and at the destination's brokers. The result
+// is an offset as clients see it.
 func (l *log) firstKept(b batch, recoder *protocol.Recoder) (int64, error) {
 	from := max(b.V+max(l.start-b.P, 0), l.Log.Start)
 	if b.P >= l.start || b.flags&epoch.FlagRenumbered == 0 {
@@ -201,7 +204,7 @@ func (c *copier) flush(ctx context.Context, a *appender) (err error) {
 	return nil
 }
 
-// write stores stamp in the batch's header, and appends the batch to the copy.
+// write encodes stamp (the offset and leader epoch that clients will see) in the batch's header, and appends the batch to the copy.
 func (c *copier) write(ctx context.Context, a *appender, b protocol.Batch, stamp protocol.Stamp) error {
 	if err := b.WriteStamp(stamp); err != nil {
 		return err
@@ -212,8 +215,8 @@ func (c *copier) write(ctx context.Context, a *appender, b protocol.Batch, stamp
 	return a.add(ctx, b, at)
 }
 
-// verify returns the offset mapping (virtual log) in which only the copy is visible. It first reads the copy through that mapping, and
-// fails if the records differ from those of the old log.
+// verify returns a new offset mapping for the partition, in which clients see the copy instead of the old log. It first reads the copy
+// through that mapping, and fails if the records differ from the old log's records.
 func (c *copier) verify(ctx context.Context) (*epoch.Log, error) {
 	end := c.Log.NativeEnd(c.end)
 	c.setStart(end)

@@ -22,8 +22,8 @@ import (
 // firstTryNote holds what a partition showed before the first try of a rewrite.
 var firstTryNote = ledger.Declare[firstTry]("rewrite-first", ledger.PerPartition, "0b84c99")
 
-// firstTry is the ledger note that describes a partition's visible records before a detach first tried to rewrite it. A later try compares
-// the records with the note, to detect that retention or compaction has removed some.
+// firstTry is a ledger note with a checksum of a partition's visible records, taken before a detach first tried to rewrite the partition.
+// Each later try compares the records with the checksum, to detect whether retention or compaction has removed any.
 type firstTry struct {
 	End    int64        `json:"end"` // the end offset that clients saw; Digest covers the records below it
 	Digest recordDigest `json:"tally"`
@@ -106,13 +106,13 @@ func (c *copier) changedError() error {
 // for a marker or an aborted batch. The callback must ignore records below the offset from.
 type visibleBatchFunc func(b batch, shown protocol.Batch, from int64) error
 
-// digest reads all records that a read_committed consumer gets through the proxy, and passes their batches to f, which may be nil. It
-// returns two digests: early covers the records before the offset below (as clients see it), and all covers every record.
+// digest reads all records that a read_committed consumer gets through the proxy, and passes their batches to f, which may be nil. The
+// result all covers every record. The result early covers the records whose offsets, as clients see them, are lower than split.
 //
-// copies holds the broker's start offsets of hidden copies from earlier tries, which are read first. Each copy holds a beginning of the
-// log. digest reads the newest copy first, then the older copies, and then the log itself. Each read continues at the offset where the
-// previous read ended.
-func (l *log) digest(ctx context.Context, copies []int64, below int64, f visibleBatchFunc) (early, all recordDigest, err error) {
+// copies holds the broker's offsets at which the hidden copies of earlier tries begin. Each copy holds the log's records up to some offset.
+// digest reads the newest copy first, then the older copies, and then the log itself. Each read continues at the offset where the previous
+// read ended.
+func (l *log) digest(ctx context.Context, copies []int64, split int64, f visibleBatchFunc) (early, all recordDigest, err error) {
 	sum := sha256.New()
 	recoder := protocol.NewRecoder(protocol.DefaultMaxOut)
 	var head []byte
@@ -137,7 +137,7 @@ func (l *log) digest(ctx context.Context, copies []int64, below int64, f visible
 				if v < from {
 					return true
 				}
-				if v >= below && early.Sum == "" {
+				if v >= split && early.Sum == "" {
 					early = now()
 				}
 				head = head[:0]

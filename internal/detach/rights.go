@@ -28,7 +28,7 @@ func (s *Session) checkRights(ctx context.Context, r *Report, rewrite bool) erro
 		return err
 	}
 	for _, t := range md.Topics.Sorted() {
-		if lacks := brokerprobe.Lacking(t, needs[t.Topic]...); lacks != "" {
+		if lacks := brokerprobe.MissingRights(t, needs[t.Topic]...); lacks != "" {
 			r.addObstacle("Lockstep's user lacks %s on topic %s: grant that", lacks, t.Topic)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // Detach hands topics over to the brokers, or resumes an interrupted detach. checked is the result of Check, and Detach skips each topic
-// that has an obstacle in checked. Every topic without an obstacle in the result is detached.
+// that has an obstacle in checked. If a returned report has no obstacle, its topic is detached.
 func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, error) {
 	kept, due := splitByMethod(withoutObstacles(checked))
 	if err := eachTopic(ctx, kept, s.deletePrefixes); err != nil {
@@ -55,7 +55,7 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 		*due[i] = *r
 	}
 	err = eachTopic(ctx, due, func(ctx context.Context, r *Report) error {
-		if err := s.storeMoves(ctx, r.Topic, r.unstoredMoves, true); err != nil {
+		if err := s.storeTranslations(ctx, r.Topic, r.unstored, true); err != nil {
 			return err
 		}
 		if err := s.commitAll(ctx, r.Topic, r.Groups, false); err != nil {
@@ -68,8 +68,8 @@ func (s *Session) Detach(ctx context.Context, checked []*Report) ([]*Report, err
 	return checked, err
 }
 
-// deleteFailoverDescriptions removes the detached topics from ledger.FailoversTopic, so that a rebuild of the ledger can't bring their old
-// offsets back. Running instances do the same, so a failure is only reported.
+// deleteFailoverDescriptions deletes the detached topics' failovers from ledger.FailoversTopic. Otherwise a rebuild of the ledger could
+// bring the topics' old offsets back. Running instances delete these failovers too, so an error is only reported as progress.
 func (s *Session) deleteFailoverDescriptions(ctx context.Context, detached []*Report) {
 	var topics []string
 	for _, r := range detached {
@@ -153,7 +153,7 @@ func (s *Session) CheckUndo(ctx context.Context, topics ...string) ([]*Report, e
 // offset that doesn't match its stored translation in r.Groups.
 func (r *Report) committedAtBrokers(g group) bool {
 	done := r.State == ledger.Detached
-	i := slices.IndexFunc(r.Groups, func(m Move) bool { return m.Group == g.Group })
+	i := slices.IndexFunc(r.Groups, func(m Translation) bool { return m.Group == g.Group })
 	if i < 0 {
 		return done && !g.isShareGroup() // during a detach or an undo, the group's translation may be not yet stored, or already deleted
 	}
@@ -196,18 +196,19 @@ func (s *Session) undo(ctx context.Context, r *Report) (err error) {
 			return err
 		}
 	}
-	// Read the translations again. The command from which this session has just taken the topic over may have stored more of them.
-	r.Groups, err = s.moves(r.Topic)
+	// Read the translations again. This session has just taken the topic over, and the previous command may have stored more translations
+	// until then.
+	r.Groups, err = s.translations(r.Topic)
 	if err != nil {
 		return err
 	}
 	if err := s.commitAll(ctx, r.Topic, r.Groups, true); err != nil {
 		return err
 	}
-	if err := s.storeMoves(ctx, r.Topic, r.Groups, false); err != nil {
+	if err := s.storeTranslations(ctx, r.Topic, r.Groups, false); err != nil {
 		return err
 	}
-	r.Groups = slices.DeleteFunc(r.Groups, func(m Move) bool { return slices.Contains(s.o.SkipGroups, m.Group) })
+	r.Groups = slices.DeleteFunc(r.Groups, func(m Translation) bool { return slices.Contains(s.o.SkipGroups, m.Group) })
 	return s.putNote(ctx, r.Topic, ledger.DetachedNote.Tombstone(r.Topic))
 }
 
@@ -273,8 +274,8 @@ func (s *Session) setStep(ctx context.Context, topic string, step ledger.DetachS
 	return s.putNote(ctx, topic, ledger.DetachedNote.New(topic, d))
 }
 
-// awaitInstances waits until each instance that may serve clients has read the ledger as far as this session has, and has no earlier write
-// in flight (H10).
+// awaitInstances waits for each instance that may serve clients. The instance must have read the ledger as far as this session has, and
+// must have no earlier write in flight (H10).
 func (s *Session) awaitInstances(ctx context.Context) error {
 	var positions [ledger.Partitions]int64
 	for n := range positions {

@@ -14,18 +14,24 @@ type Checkpoint struct {
 	Topic     string
 	Partition int32
 	Lineage   string // Lineage is the id of the log's history. The checkpoint is ignored if the log now has another id.
-	Gen       int16  // Gen is the generation number in the header of the last batch that is visible to clients.
-	Under     int16  // Under is the generation number with which the mirror was writing batches at the time of the checkpoint.
+	// Gen is the generation number in the header of the last batch that is visible to clients. The number identifies the range of the log
+	// that the batch belongs to.
+	Gen int16
+	// Under is the generation number of the range of the log to which the mirror was appending when it made the checkpoint. That range may
+	// have had no batch yet.
+	Under int16
 
 	// V is the source offset at which the last visible batch really ends, even if the mirror has renumbered that batch's records.
-	V        int64
-	ChainEnd int64 // ChainEnd is the source offset from which the hole before the next batch is measured.
+	V int64
+	// ChainEnd is the end offset that follows from the last visible batch's header ([epoch.Batch.ChainEnd]). The next batch's hole, if any,
+	// is counted from this offset.
+	ChainEnd int64
 	P        int64 // P is the destination broker's offset at which the last visible batch ends.
 	// Position is the first source offset that is not mirrored yet. Offsets that the mirror has skipped count as mirrored.
 	Position int64
 	// LastEpoch is the source's leader epoch of the last batch that the mirror has copied or skipped, or -1.
 	LastEpoch int32
-	// EndShown is an offset above which no client has ever been shown anything (H12). This is certain only if SourceEnd is known.
+	// EndShown is an upper limit for the offsets that clients have ever been shown (H12). The limit is certain only if SourceEnd is known.
 	EndShown  int64
 	SourceEnd int64 // the source's last known end offset, or -1
 	Open      bool  // whether a source transaction was open at Position (M11)
@@ -38,8 +44,8 @@ type Checkpoint struct {
 	CaughtUp time.Time
 
 	At time.Time
-	// Released is set if the instance handed the partition over cleanly, with no write in flight. The next instance can then go on writing
-	// with the same generation number.
+	// Released is set if the instance stopped mirroring the partition cleanly, with no write in flight. The next instance can then go on
+	// appending to the same range of the log, without a new generation number.
 	Released bool
 }
 
@@ -51,9 +57,9 @@ func (c *Checkpoint) Shown(r *PartitionState) int64 {
 	return c.EndShown
 }
 
-// Stands reports whether the checkpoint's Position is still valid for the log that r describes. The mirror has skipped the offsets from V,
-// the end of the last copied batch, to Position, because the source has no records to copy in that range. This is a fact about the source's
-// log, so it stays true when mirroring restarts. Only a truncation invalidates it.
+// Stands reports whether the checkpoint's Position is still valid for the log that r describes. Position can lie beyond the last copied
+// batch, because the mirror skips offsets at which the source has no records to copy. Those holes are a fact about the source's log, so
+// Position stays valid when mirroring restarts. Only a truncation invalidates it.
 func (c *Checkpoint) Stands(r *PartitionState) bool {
 	switch {
 	case c.Lineage != r.Lineage:

@@ -23,8 +23,9 @@ const (
 	underSwitch        = " under " + switchSeqPrefix
 	preparedPrefix     = VerbSwitch + " prepared"
 	preparedLostPrefix = preparedPrefix + " --lost"
-	// underSwitchEscaped replaces underSwitch inside an operator's name, because every release would parse the rest of the name as a switch
-	// sequence number. The replacement must not end in a space, which could begin another underSwitch.
+	// underSwitchEscaped replaces the text underSwitch if an operator's name contains that text. Otherwise every release would parse the
+	// rest of the name as a switch sequence number. The replacement must not end in a space, because the space could begin another
+	// underSwitch.
 	underSwitchEscaped = " under switch no."
 )
 
@@ -98,8 +99,8 @@ const recordsLostPhrase = "the source has lost many records at once"
 // sets [FailureCauses.LostRecords].
 func RecordsLost(detail string) string { return recordsLostPhrase + ": " + detail }
 
-// decodeCauses derives the causes from the stored texts. It searches the whole error text for each phrase, because errors are wrapped
-// before they are stored in the ledger.
+// decodeCauses derives a partition's [FailureCauses] from its stored error texts. It searches the whole of failure for each known phrase,
+// because errors are wrapped before they are stored in the ledger.
 func decodeCauses(failure string, left *Left) FailureCauses {
 	return FailureCauses{
 		LostRecords: strings.Contains(failure, recordsLostPhrase),

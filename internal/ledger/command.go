@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// Command is the ledger entry that asks for a change of a mirrored partition's state, such as a failover or a pause. Any instance may write
-// a command. The instance that mirrors the partition carries the command out once, if Seq is above [PartitionState.CommandSeq], and then
-// updates CommandSeq.
+// Command is the ledger entry that requests a change of a mirrored partition's state, such as a failover or a pause. Any instance may write
+// a command. The instance that mirrors the partition carries the command out if Seq is above [PartitionState.CommandSeq]. That instance
+// then updates CommandSeq, so each command runs once.
 type Command struct {
 	Mirror    string
 	Topic     string
@@ -16,8 +16,8 @@ type Command struct {
 	Desired State // MIRRORING, PAUSED, STOPPED, or "" for no change
 	// Seq rises with each command. It is the Unix time in ms, or the previous Seq plus one if that is higher.
 	Seq          int64
-	Recover      bool // return from FAILED to the previous state, and reset the retries
-	DiscardLocal bool // in a failback, drop this cluster's diverged records
+	Recover      bool // whether to return from FAILED to the previous state, and reset the count of retries
+	DiscardLocal bool // whether a failback may hide this cluster's diverged records
 	By           Origin
 	At           time.Time
 	// CatchUp makes a failover wait until the partition is mirrored up to the source's end offset. The command stays pending meanwhile. So

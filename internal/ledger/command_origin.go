@@ -16,14 +16,15 @@ const (
 type Origin struct {
 	Verb string // one word, such as "stop"
 	Who  string // any text that identifies the operator; empty for a switch
-	// Mark is the sequence number of the switch state in which a switch gave the command, or 0. If a switch keeps a partition read-only, an
-	// operator's command for that partition inherits the number. Clients write to the other cluster, so the partition must stay read-only
-	// while the command is pending, and also if the command is refused.
+	// Mark is the sequence number that a switch's state had when the switch gave the command, or 0.
+	//
+	// An operator's command inherits this number if a switch is keeping the partition read-only, because the clients write to the other
+	// cluster. The number keeps the partition read-only while the operator's command is pending, and also if the command is refused.
 	Mark int64
-	// Prepared is set on a switch's failover command that must not be carried out until the switch is decided. Earlier releases treat such
-	// a command like any other failover command of that switch.
+	// Prepared is set on a failover command that a switch gives in advance. The command must not be carried out until the switch has
+	// decided to move the clients. Earlier releases treat such a command like any other failover command of that switch.
 	Prepared bool
-	Lost     bool // Lost is set if the prepared failover belongs to a switch that expects no response from the source.
+	Lost     bool // Lost is set together with Prepared if the switch expects no response from the source (--lost).
 
 	rawText string // rawText is the stored text, if encoding the fields above would give a different text.
 }
@@ -31,8 +32,8 @@ type Origin struct {
 // SwitchOrigin returns the origin of a command that a switch gives while its state has the sequence number seq.
 func SwitchOrigin(seq int64) Origin { return Origin{Verb: VerbSwitch, Mark: seq} }
 
-// PreparedOrigin returns the origin of a failover command that may be carried out only after a switch is decided. seq is the sequence
-// number of the switch's state FENCED.
+// PreparedOrigin returns the origin of a failover command that a switch gives in advance. The command may be carried out only after the
+// switch has decided to move the clients. seq is the sequence number of the switch's state FENCED.
 func PreparedOrigin(seq int64, lost bool) Origin {
 	return Origin{Verb: VerbSwitch, Mark: seq, Prepared: true, Lost: lost}
 }

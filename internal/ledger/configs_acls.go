@@ -115,10 +115,10 @@ func (w *Writer) putGlobal(ctx context.Context, key string, value []byte) error 
 // putAllGlobal is like putGlobal for many entries. If the write to one ledger partition fails, the other ledger partitions are still
 // written.
 func (w *Writer) putAllGlobal(ctx context.Context, by *entriesByPartition) (refused error) {
-	broken := w.view.UnreadableEntries()
+	unreadable := w.view.UnreadableEntries()
 	for n, es := range by {
-		if i := slices.IndexFunc(es, func(e entry) bool { return broken[e.key] != nil }); i >= 0 {
-			refused = fmt.Errorf("not overwritten: %w", broken[es[i].key])
+		if i := slices.IndexFunc(es, func(e entry) bool { return unreadable[e.key] != nil }); i >= 0 {
+			refused = fmt.Errorf("not overwritten: %w", unreadable[es[i].key])
 			by[n] = nil
 		}
 	}
@@ -131,8 +131,8 @@ func (w *Writer) putAllGlobal(ctx context.Context, by *entriesByPartition) (refu
 	return cmp.Or(refused, err)
 }
 
-// ACLsPartition returns the ledger partition for a mirror's ACL work. The instance that is assigned this ledger partition copies the
-// mirror's ACLs.
+// ACLsPartition returns the partition of the ledger topic that decides which instance copies a mirror's ACLs. The instance that is assigned
+// this partition does that work.
 func ACLsPartition(mirror string) int32 { return PartitionFor(aclsPrefix+mirror, Partitions) }
 
 // applyGlobal updates the in-memory copy of the ledger with an entry that belongs to no mirrored partition.
@@ -169,7 +169,7 @@ func (v *View) applyGlobal(c decodedEntry) {
 	}
 }
 
-// applyNote stores a note in the in-memory copy of the ledger, even if the note can't be decoded.
+// applyNote stores a general-purpose entry ([Note]) in the in-memory copy of the ledger, even if the entry can't be decoded.
 func (v *View) applyNote(c decodedEntry, n *Note) {
 	k := noteKeyOf(c.key)
 	v.notes.Store(k, n)

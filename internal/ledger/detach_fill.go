@@ -16,12 +16,13 @@ var FillNote = Declare[Fill]("fill", PerPartition, "fa9c864")
 type Fill struct {
 	TopicID ID    `json:"topicId"`
 	Target  int64 `json:"target"`
-	Reached int64 `json:"at"` // Reached is the offset that the fill had reached when the note was written, or FillerAwaitsDeletion.
-	// Room is how far the log was filled beyond the source's offsets. The source's log may get that many more holes after the fill began.
-	// Room is 0 if no such reserve was made.
+	// Reached is the offset that the fill had reached when this entry was written, or [FillerAwaitsDeletion].
+	Reached int64 `json:"at"`
+	// Room is how far the log was filled beyond the source's offsets, or 0. Each later hole in the source's log uses up one offset of this
+	// reserve.
 	Room int64 `json:"room,omitempty"`
-	// [View.Fill] sets these fields from the partition's [HoleRecopy] note. They are not stored in this note, because earlier releases
-	// refuse a fill note with more fields.
+	// These fields say whether the partition is being copied again with a larger fill, or why not. [View.Fill] sets them from the
+	// partition's [HoleRecopy] entry. They are not stored with the Fill, because earlier releases refuse a Fill with more fields.
 	Recopying      bool   `json:"-"`
 	NoRecopyReason string `json:"-"`
 }
@@ -29,9 +30,9 @@ type Fill struct {
 // HolesNote holds whether a log is copied again because its fill left no room for the source's holes.
 var HolesNote = Declare[HoleRecopy]("holes", PerOriginal, "1680217f").Loose()
 
-// HoleRecopy is the ledger note for a partition whose offsets have fallen behind the source's, because its fill left no room for holes. The
-// note says that the partition is being copied again with a larger fill, or why it is not. The note outlives the copy, so that the next
-// copy gets the larger fill from the start.
+// HoleRecopy is the ledger entry for a partition whose broker offsets have fallen behind the source's, because its fill had no reserve for
+// holes. The entry says that the partition is being copied again with a larger fill, or why it is not. The entry outlives the copy, so that
+// the next copy gets the larger fill from the start.
 type HoleRecopy struct {
 	TopicID        ID     `json:"topicId"`
 	NoRecopyReason string `json:"kept,omitempty"` // why Lockstep doesn't copy the partition again without an operator
@@ -68,14 +69,14 @@ func (f *Fill) InProgress(p *Partition) bool {
 		// done.
 		return true
 	}
-	// Recopying means that the log is being emptied, filled further and copied again. Such a log already has an offset mapping. So this
-	// fill is done only when the newest mapping begins at or above the fill's target.
+	// Recopying means that the log is being emptied, filled further and copied again. The log still has an offset mapping from the earlier
+	// copy. So the new fill is done only when the newest mapping begins at or above the fill's target.
 	return f.Recopying && f.AwaitsRoom(p.Log.Open(), 0)
 }
 
-// AwaitsRoom reports whether a log still needs room for holes, and the instance that mirrors it has stored no reason against that. Room
-// means filling beyond the source's offsets. It is needed because each hole in the source's log lowers the brokers' offsets by one relative
-// to the source's.
+// AwaitsRoom reports whether a log must still be filled beyond the source's offsets, to leave room for holes. The room is needed because
+// each hole in the source's log lowers the brokers' offsets by one relative to the source's. The result is false if NoRecopyReason says why
+// the log is not copied again.
 //
 // open is the log's newest range of mapped offsets. lead is how far the brokers' offsets are ahead of the source's ([Partition.Lead]). f
 // may be nil.
@@ -89,7 +90,8 @@ func (f *Fill) AwaitsRoom(open *epoch.Span, lead int64) bool {
 		// The log was not filled beyond the source's offsets, and holes have left the brokers' offsets behind the source's.
 		return true
 	}
-	// A log that is being copied again has enough room once its newest range begins at the fill's target. Both are the brokers' offsets.
+	// A log that is being copied again has enough room once its newest range begins at the fill's target. PStart and Target are both broker
+	// offsets.
 	return f.Recopying && open.PStart < f.Target
 }
 
@@ -109,7 +111,7 @@ func (fs *fillCache) apply(key string, n *Note) error {
 	parts := found.(*sync.Map)
 	if n == nil {
 		parts.Delete(key)
-		if key == PartitionKey(topic, 0) { // The removal of partition 0's note means that the whole topic is gone.
+		if key == PartitionKey(topic, 0) { // If the fill entry of partition 0 is removed, the whole topic is gone.
 			fs.topics.Delete(topic)
 		}
 		return nil
@@ -170,8 +172,8 @@ func (p *Partition) Lead() (lead int64, ok bool) {
 		// No checkpoint belongs to the log's current history (lineage). So only the lead at the start of the log's newest range is known.
 		return p.Log.Lead(), true
 	case s.Kind != epoch.Mirrored || cp.Under != s.Gen:
-		// Use the lead at the start of the log's newest range (span) in two more cases. After a failover, the lead no longer changes. And a
-		// checkpoint with another generation number was made for another range, whose lead may differ.
+		// Use the lead at the start of the log's newest range in two more cases. First, the lead no longer changes after a failover.
+		// Second, a checkpoint whose Under differs from the range's Gen was made for another range, which may have a different lead.
 		return p.Log.Lead(), true
 	}
 	// P and PStart are the brokers' offsets, and Position and VStart are the source's.

@@ -8,7 +8,7 @@ import (
 
 // Shifted reports whether a partition has records at higher broker offsets than on the source, although it was filled to have the same
 // offsets. Shifted compares only offsets, so it detects every cause: a repeated batch, another writer, or a truncation. It returns false
-// for a log that was filled further to leave room for holes, because such a log never has the source's offsets. f may be nil.
+// for a log that was filled further to leave room for holes, because such a log has higher offsets on purpose. f may be nil.
 func (f *Fill) Shifted(p *Partition) bool {
 	lead, known := p.Lead() // by how much the brokers' offsets are above the source's
 	switch {

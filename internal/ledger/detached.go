@@ -20,8 +20,8 @@ var (
 	GroupTranslationNote = Declare[GroupTranslation]("detached-group", PerTopicID, "9fd705b")
 )
 
-// DetachStep is the stage that the detach of a topic has reached. Unless the topic keeps its offsets, the proxy refuses reads and offset
-// commits in every stage. The reason is that a request doesn't show whether its offset is the source's or the brokers'.
+// DetachStep is the stage that the detach of a topic has reached. If the detach changes the topic's offsets, the proxy refuses reads and
+// offset commits in every stage. The reason is that a request doesn't show whether its offset is the source's or the brokers'.
 type DetachStep string
 
 // These are the steps of a detach. A topic that is not being detached has the empty step.
@@ -39,7 +39,8 @@ const (
 type Detachment struct {
 	Step    DetachStep `json:"step"`
 	TopicID ID         `json:"topicId"` // TopicID makes sure that a later topic of the same name is not treated as detached.
-	// RunID identifies the run of the command that is working on the topic. A run that finds another run's id here gives up.
+	// RunID identifies the run of `lockstep detach` that is working on the topic. A run gives up if it finds another run's id in this
+	// field.
 	RunID string `json:"run"`
 	// Configs holds the original values of the topic configs that are changed while the log is rewritten. "" means that the config was not
 	// set.
@@ -47,9 +48,9 @@ type Detachment struct {
 	// SameOffsetsFrom holds, by partition, the offset from which Lockstep's clients and the brokers use the same offsets. It is set if the
 	// topic is detached and keeps its offsets. Groups then store the brokers' offsets, without a leader epoch.
 	SameOffsetsFrom []int64 `json:"same,omitempty"`
-	// JumpStarts holds, by partition, the offset at which clients' offsets jump forward to SameOffsetsFrom. An offset inside the jump is
-	// treated as a broker's offset. JumpStarts is nil if no log has jumped. Earlier releases refuse a note with this field, and so don't
-	// make a consumer skip records.
+	// JumpStarts holds, by partition, the offset from which clients' offsets jump forward to SameOffsetsFrom. An offset inside the jump is
+	// treated as a broker's offset. JumpStarts is nil if no log has jumped. Earlier releases refuse an entry with this field. That is
+	// intended, because they would otherwise make a consumer skip records.
 	JumpStarts []int64 `json:"skipped,omitempty"`
 	// PauseID, if set, makes the proxies delay groups' requests while the detach changes what the groups' offsets mean. With PauseWrites,
 	// producers must wait too. Each pause has a new id.
@@ -59,9 +60,9 @@ type Detachment struct {
 	pauseReadAt time.Time // when this process first read the current PauseID
 }
 
-// MaxDetachPause is the longest time for which a proxy makes clients wait for a detach, so that a killed command doesn't block them for
-// ever. The command may use half of that time, counted from before it writes the pause to the ledger. The other half allows for an instance
-// that reads the ledger late.
+// MaxDetachPause is the longest time for which a proxy makes clients wait for a detach. With this limit, a killed detach command doesn't
+// block clients for ever. The command may use half of the time, counted from before it writes the pause to the ledger. The other half
+// allows for an instance that reads the ledger late.
 const MaxDetachPause = 30 * time.Second
 
 // KeepsOffsets reports whether the topic is detached with its offsets unchanged, so that the proxy goes on serving it.
@@ -92,8 +93,9 @@ func (d Detachment) SameFrom(partition int32) int64 {
 }
 
 // InJump reports whether an offset lies within the jump of a partition whose log is l. The jump is the range of offsets that a detach
-// skips, so that clients' offsets catch up with the brokers'. Lockstep has never shown a record at such an offset, so the offset can be
-// treated as the brokers' own. A group that lags is shown such an offset, so that its lag doesn't include the jump (H26).
+// skips, so that clients' offsets catch up with the brokers'. Lockstep has never shown a record at an offset in that range, so such an
+// offset can be treated as a broker's offset. A group that lags is shown an offset in that range, so that its lag doesn't include the jump
+// (H26).
 func (d Detachment) InJump(partition int32, l *epoch.Log, offset int64) bool {
 	switch {
 	case partition < 0 || int(partition) >= len(d.JumpStarts):
@@ -127,9 +129,9 @@ func (v *View) GroupTranslationID(topic, group string) string {
 	return v.TopicIDs(topic).Own.String() + "/" + url.PathEscape(group)
 }
 
-// RewrittenLog is the ledger note that identifies a partition's log which a detach has rewritten. In such a log, records that clients wrote
-// to this cluster may lie in the range of the mirrored records. The note stops applying at the next failback, which raises the log's
-// generation number.
+// RewrittenLog is the ledger entry that marks a partition's log as rewritten by a detach. After the rewrite, records that clients wrote to
+// this cluster may lie in the range of the mirrored records. The entry identifies the log's current version, and so stops applying at the
+// next failback.
 type RewrittenLog struct {
 	Lineage string `json:"lineage"`
 	Gen     int16  `json:"gen"`
@@ -143,7 +145,8 @@ type detachmentCache struct {
 	version atomic.Uint64
 }
 
-// apply caches a topic's detach note, or removes it if n is nil. If the note can't be decoded, the topic is closed to all clients.
+// apply caches a topic's [Detachment] from the ledger entry n, or removes it from the cache if n is nil. If n can't be decoded, the topic
+// is closed to all clients.
 func (ds *detachmentCache) apply(topic string, n *Note) error {
 	defer ds.version.Add(1)
 	if n == nil {
@@ -166,8 +169,8 @@ func (ds *detachmentCache) apply(topic string, n *Note) error {
 	return err
 }
 
-// requireDetachAck makes this instance acknowledge a new detach note in the ledger at once, because clients may be waiting. The caller
-// holds v.mu.
+// requireDetachAck makes this instance confirm in the ledger, at once, that it has read a new [Detachment]. Clients may be waiting until
+// all instances have confirmed that. The caller holds v.mu.
 func (v *View) requireDetachAck(c decodedEntry) {
 	if noteKeyOf(c.key).subject == DetachedNote.name {
 		st := &v.parts[c.key.LedgerPartition()]
@@ -175,9 +178,9 @@ func (v *View) requireDetachAck(c decodedEntry) {
 	}
 }
 
-// MissingDetachAcks returns the instances that may be serving clients and have not yet acknowledged a topic's newest [Detachment]. The
-// instances must also acknowledge each partition state that was written while the detach was pausing the topic's writes. An instance that
-// has acknowledged an entry has no earlier client write in flight (H10).
+// MissingDetachAcks returns the instances that may be serving clients and have not yet acknowledged a topic's newest [Detachment]. Each
+// [PartitionState] that was written while the detach was pausing the topic's writes must be acknowledged too. An instance acknowledges an
+// entry only when none of its earlier client writes is still in flight (H10).
 func (v *View) MissingDetachAcks(topic string) (ids []string) {
 	k, err := ParseKey([]byte(DetachedNote.Tombstone(topic).Key()))
 	if err != nil {

@@ -1,27 +1,27 @@
-// Package ledger stores the state that Lockstep's instances share, in a compacted topic on the destination. The ledger contains each
-// mirrored partition's state and offset mapping ([PartitionState]), each such partition's newest [Checkpoint], and the running instances
-// ([Instance]). Every instance keeps a copy of the ledger in memory, its [View].
+// Package ledger stores the state that Lockstep's instances share, in a compacted topic on the destination. For each mirrored partition,
+// the ledger contains the state and offset mapping ([PartitionState]) and the mirroring progress ([Checkpoint]). It also lists the running
+// instances ([Instance]). Every instance keeps a copy of the ledger in memory, its [View].
 //
 // Other packages rely on these rules:
 //
-//   - A partition's state is written and read back before anything depends on it. [Writer.Put] returns only then.
+//   - A partition's state is written and read back before anything depends on it. [Writer.Put] returns only after reading it back.
 //   - A View reads only committed records, so it never shows an aborted or unfinished write.
-//   - Each ledger partition has one transactional id. [Writer.Acquire] fences the previous writer and then reads the ledger partition to
-//     its end, before the new writer writes (M19).
+//   - Each partition of the ledger topic has one transactional id. Before a new writer writes, [Writer.Acquire] fences the previous writer
+//     and then reads that partition to its end (M19).
 //   - An unreadable entry appears as a [Partition] with Err set, never as a missing entry (M5).
-//   - A View is fresh only if it has reached the ledger's end within the lease. An instance without a fresh View serves no mirrored topic
-//     (H10).
-//   - A checkpoint's generation and end offsets all describe the last batch that is visible to clients, even while the newest generation
-//     has no batch yet. With acks=leader, that batch can lie above the high watermark. So readers use a checkpoint only below the offsets
-//     that they have seen themselves.
+//   - A View is fresh only if it has reached the ledger's end recently ([ViewOptions.Lease]). An instance serves mirrored topics only while
+//     its View is fresh (H10).
+//   - A checkpoint's Gen and end offsets all describe the last batch that is visible to clients. This is so even if the mirror has since
+//     begun a new range of the log that has no batch yet. With acks=leader, that last batch can lie above the high watermark. So readers
+//     use a checkpoint only below the offsets that they have seen themselves.
 //
 // The lock of a commitQueue is taken before the lock of the Writer. Only a producer's lock is held across I/O, for one transaction.
 //
 // # Files
 //
 //   - Entries: partition_state.go, failover_position.go, checkpoint.go, command.go, command_origin.go, instance.go, mirror_settings.go,
-//     configs_acls.go and note.go. note_subject.go has the means to declare notes, which switch_ids.go and failover_notes.go use.
-//     scopes_generated.go is generated from all declarations.
+//     configs_acls.go and note.go. note_subject.go lets code declare general-purpose entries (notes), as switch_ids.go and
+//     failover_notes.go do. scopes_generated.go is generated from all declarations.
 //   - Storage: key.go, codec.go, format.go and codec_texts.go. topic_name.go finds the topic, topic.go creates it, and topic_lost.go deals
 //     with its loss.
 //   - Reading: view_fetch.go fetches into view.go, partition_snapshot.go and index.go, and view_changes.go reports changes.

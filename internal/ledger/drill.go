@@ -23,8 +23,8 @@ func DrillOf(s string) string {
 	return id
 }
 
-// These ledger notes describe a drill. The end of a drill has a separate note, so that a delayed heartbeat, which rewrites DrillNote, can't
-// undo the end.
+// These ledger entries describe a drill. The drill command rewrites DrillNote as its heartbeat. The end of a drill has a separate entry, so
+// that a delayed heartbeat can't undo the end.
 var (
 	// DrillNote holds a running drill. Its id is the drill's.
 	DrillNote = Declare[Drill]("drill", PerTask, "9fd705b")
@@ -59,8 +59,8 @@ func (d *Drill) StandIns() []string {
 // Group returns the name of the drill's consumer group.
 func (d *Drill) Group() string { return DrillPrefix + d.ID + "_group" }
 
-// DrillEnd is the ledger note that asks the instances to remove the topics and the group that a drill has created. The instances store the
-// result in the same note.
+// DrillEnd is the ledger entry that requests the removal of the topics and the group that a drill has created. The instances remove them,
+// and store the result in the same entry.
 type DrillEnd struct {
 	Removed bool   `json:"removed,omitempty"`
 	Error   string `json:"error,omitempty"` // why something could not be removed
@@ -76,8 +76,8 @@ type DrillResult struct {
 	Text   string      `json:"text"`             // the result in a sentence, for people
 	Topics []string    `json:"topics,omitempty"` // the real topics that the operator named
 	Steps  []DrillStep `json:"steps"`
-	// LostRecords is the highest number of records that would have been lost with the source. It covers the topics that the operator named,
-	// or the stand-in topic if none was named. It is -1 if the drill ended before measuring this.
+	// LostRecords is the highest number of records that a loss of the source would have cost during the drill. It covers the topics that
+	// the operator named, or the stand-in topic if none was named. It is -1 if the drill ended before measuring this.
 	LostRecords int64 `json:"lost_records"`
 	// Commands are the command lines that the result's texts suggest. They are not stored in the ledger.
 	Commands problem.Commands `json:"-"`
@@ -96,7 +96,8 @@ func (v *View) RunningDrill(name string) *Drill {
 	if !IsDrillTopic(name) {
 		return nil
 	}
-	d, _ := DrillNote.Get(v, DrillOf(name)) // If the note is unreadable, the drill gets no stand-in topics, and fails.
+	// If the drill's entry is unreadable, d is nil. The drill then gets no stand-in topics, and fails.
+	d, _ := DrillNote.Get(v, DrillOf(name))
 	if DrillEndNote.Find(v, DrillOf(name)) != nil {
 		return nil
 	}

@@ -11,7 +11,7 @@ import (
 var (
 	// FailoverOrderNote holds the order to fail over the source's new partitions too.
 	FailoverOrderNote = Declare[FailoverOrder]("stop-order", PerTask, "9fd705b")
-	// FailoverTopicsNote holds the new topics that were found for a failover order. The note has the same id as the order.
+	// FailoverTopicsNote holds the new topics that were found for a failover order. Its id is the order's id.
 	FailoverTopicsNote = Declare[FailoverTopics]("stop-topics", PerTask, "9fd705b")
 	// FailoverProgressNote holds how far an instance has caught up with the source for a failover.
 	FailoverProgressNote = Declare[FailoverProgress]("stop-progress", PerTask, "9fd705b")
@@ -21,8 +21,8 @@ var (
 // is created later.
 const FailoverOrderTTL = 90 * time.Second
 
-// FailoverOrder is the ledger note that extends a failover to source partitions that are not in the ledger yet. It is needed because no
-// [Command] can be written for those partitions.
+// FailoverOrder is the ledger entry that extends a failover to source partitions that are not in the ledger yet. It is needed because a
+// failover is normally requested with one [Command] for each partition, and no Command can be written for an unknown partition.
 type FailoverOrder struct {
 	Mirror string   `json:"mirror"`
 	Topics []string `json:"topics,omitempty"`
@@ -67,10 +67,10 @@ func (o *FailoverOrder) Matcher() (func(topic string) bool, error) {
 	return func(t string) bool { return re.MatchString(t) && !IsDrillTopic(t) }, nil
 }
 
-// FailoverTopics is the ledger note with the result of a [FailoverOrder]. It lists the source's topics with new partitions that were found
-// during a failover, and the topics that could not be mirrored.
+// FailoverTopics is the ledger entry with the result of a search for new source partitions during a failover ([FailoverOrder]). It lists
+// the topics in which new partitions were found, and the topics that could not be mirrored.
 type FailoverTopics struct {
-	OrderAt time.Time `json:"order"` // the At of the order that this result belongs to
+	OrderAt time.Time `json:"order"` // OrderAt is the [FailoverOrder.At] of the order that this result belongs to.
 	Done    bool      `json:"done"`
 	Error   string    `json:"error,omitempty"` // why the source's topics could not be listed
 	// New maps each topic with partitions that were not in the ledger to its number of partitions.
@@ -87,8 +87,8 @@ type FailoverProgress struct {
 	Topics  map[string]TopicProgress `json:"topics"`
 }
 
-// TopicProgress is one topic's part of a [FailoverProgress] report. It says how many offsets must still be copied before the failover, and
-// who is still writing to the topic on the source.
+// TopicProgress is one topic's part of a report on how far a failover has caught up with the source ([FailoverProgress]). It says how many
+// offsets must still be copied, and who is still writing to the topic on the source.
 type TopicProgress struct {
 	Behind int64 `json:"behind"` // offsets that are still to be mirrored
 	WriteActivity
@@ -116,13 +116,13 @@ func (v *View) FailoverOrder(id string, now time.Time) (*FailoverOrder, Failover
 	} else if o == nil {
 		return nil, FailoverTopics{}
 	}
-	a, err := FailoverTopicsNote.Value(v, id)
-	if err != nil || !a.OrderAt.Equal(o.At) {
+	result, err := FailoverTopicsNote.Value(v, id)
+	if err != nil || !result.OrderAt.Equal(o.At) {
 		// The result is unreadable or is for another order. An instance will store a new result, or the order will time out.
-		a = FailoverTopics{OrderAt: o.At}
+		result = FailoverTopics{OrderAt: o.At}
 	}
-	if !a.Done && now.Sub(o.At) > FailoverOrderTTL {
-		a = FailoverTopics{OrderAt: o.At, Done: true, Error: "no instance did it within " + FailoverOrderTTL.String()}
+	if !result.Done && now.Sub(o.At) > FailoverOrderTTL {
+		result = FailoverTopics{OrderAt: o.At, Done: true, Error: "no instance did it within " + FailoverOrderTTL.String()}
 	}
-	return o, a
+	return o, result
 }

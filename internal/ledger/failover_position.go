@@ -22,8 +22,8 @@ type Left struct {
 	// just below Offset.
 	Part bool `json:"part,omitempty" since:"5"`
 
-	// Heard is the last time at which the source reported an end offset that the copy has reached, or zero if unknown. The copy has all
-	// records that the source acknowledged before that time.
+	// Heard is a time up to which the copy is known to be complete, or zero if there is none. At that time, the source last reported an end
+	// offset that the copy has reached. So the copy has all records that the source acknowledged earlier.
 	Heard time.Time `json:"heard,omitzero" since:"5"`
 	// Asked is set if the failover requested the source's end offset and got a response.
 	Asked bool `json:"asked,omitempty" since:"5"`
@@ -36,8 +36,8 @@ type Left struct {
 	Writing *WriteActivity `json:"writing,omitempty" since:"5"`
 }
 
-// MayLack reports whether the source may have records that the copy is missing. The source acknowledged any such records after the time
-// since, which is zero if unknown.
+// MayLack reports whether the source may have records that the copy is missing. The source acknowledged all missing records after the
+// returned time, which is zero if unknown.
 func (l *Left) MayLack() (since time.Time, may bool) {
 	return l.Heard, !l.Asked || l.Offset < l.SourceEnd || l.Writing != nil
 }

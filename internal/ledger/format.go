@@ -63,8 +63,8 @@ type formatLayout struct {
 	fields []versionedField
 }
 
-// versionedField describes one struct field that was added to a ledger entry in a later format version, or that contains such a field.
-// Setting the field raises the version in which the entry is written.
+// versionedField describes a field of a ledger entry's struct that was added in a later format version, or that contains such a field. If
+// the field is set, the entry must be written in that later version.
 type versionedField struct {
 	index, since int
 	inner        formatLayout
@@ -118,8 +118,8 @@ func (l formatLayout) requiredFormat(v reflect.Value) (format int) {
 	return format
 }
 
-// isUnset reports whether a field is empty. A field of a newer format is then omitted from the JSON, and doesn't need
-// that format.
+// isUnset reports whether a field is empty. An empty field is omitted from the JSON if it belongs to a newer format version, so the value
+// can be written in an older version.
 func isUnset(x reflect.Value) bool {
 	if x.IsZero() {
 		return true

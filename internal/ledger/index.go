@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 )
 
-// partitionIndex looks up the in-memory ledger state of mirrored partitions by topic name or topic id. Readers take no lock, and changes
-// are made under View.mu. Changes stay cheap in a large index, because a topic's partitions lie in a growing slice, and adding or removing
-// a topic or an id copies only one shard.
+// partitionIndex is an in-memory index that finds the ledger entries of mirrored partitions by topic name or topic id. Readers take no
+// lock, and changes are made under View.mu. Changes stay cheap in a large index. Each topic keeps its partitions in a growing slice, and
+// adding or removing a topic or an id copies only one shard of the index.
 type partitionIndex struct {
 	seed       maphash.Seed
 	topics     [indexShards]atomic.Pointer[map[string]*topicSlots]
@@ -67,7 +67,7 @@ func (x *partitionIndex) has(topic string) bool {
 	return t != nil && t.entries.Load() > 0
 }
 
-// each calls f for every slot, in no order.
+// each calls f for every partition in the index, in no particular order.
 func (x *partitionIndex) each(f func(*partitionSlot)) {
 	for i := range indexShards {
 		for _, t := range *x.topics[i].Load() {

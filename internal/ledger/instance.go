@@ -11,12 +11,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/version"
 )
 
-// Instance is the ledger entry with which a running Lockstep process registers itself. The entry holds the process's lease, and how far the
-// process has read the ledger. Only that process writes the entry.
+// Instance is the ledger entry with which a running Lockstep process registers itself. The entry says until when the process counts as
+// alive (its lease), and how far the process has read the ledger. Only that process writes the entry.
 type Instance struct {
 	ID      string    `json:"id"`
 	Version string    `json:"version,omitempty"` // the version of Lockstep
-	Address string    `json:"address,omitempty"` // where its admin API listens
+	Address string    `json:"address,omitempty"` // the address of the instance's admin API
 	Started time.Time `json:"started"`
 	Lease   time.Time `json:"lease"` // the instance is considered alive until this time
 	// Mirrors holds a digest of each setting that must be equal on all instances, by mirror name and configuration key.
@@ -24,20 +24,24 @@ type Instance struct {
 	// ServesUntil is when the instance stops serving mirrored topics unless it renews this entry. The instance enforces this time itself
 	// ([View.ServeUntil]).
 	ServesUntil time.Time `json:"servesUntil"`
-	// Applied holds, for each ledger partition, the offset up to which the instance has applied the ledger. All client writes that the
-	// instance forwarded before reaching these offsets have got their responses (H10). Applied is empty until the instance first reports
-	// its offsets.
+	// Applied holds, for each partition of the ledger topic, the offset up to which the instance has applied the ledger. The instance
+	// reports these offsets only after all client writes that it forwarded earlier have got their responses (H10). Applied is empty until
+	// the first report.
 	Applied []int64 `json:"applied,omitempty"`
 
-	supportsMoves    bool // stored as movesSuffix in the version
-	supportsPrepared bool // stored as preparedSuffix in the version
+	// supportsMoves is set if the instance reads the ledger entries that clients need to move between clusters. It is stored by appending
+	// movesSuffix to Version.
+	supportsMoves bool
+	// supportsPrepared is set if the instance delays a failover that a switch has requested in advance. It is stored by appending
+	// preparedSuffix to Version.
+	supportsPrepared bool
 	supportsSeats    bool // whether the instance translates group members to their seats
 	release          string
 }
 
 // unreadableInstance returns a placeholder for an instance whose ledger entry can't be decoded, for example because a newer release wrote
-// it. That instance has just renewed its entry, so it is running. The other instances must therefore wait for its acknowledgements as usual
-// (H10).
+// it. That instance has just renewed its entry, so it is running. The other instances must therefore wait, as usual, until it has confirmed
+// changes in the ledger (H10).
 func unreadableInstance(id string, until time.Time) *Instance {
 	const unknown = "not known: its record can't be read here"
 	return &Instance{ID: id, Version: unknown, Lease: until, ServesUntil: until, supportsMoves: true, release: unknown}
@@ -60,7 +64,8 @@ func (i *Instance) Site() (cluster string, paired bool) {
 // SupportsTimedLifts reports whether the instance lets a lift of zero_loss last for the time that an operator has given.
 func (i *Instance) SupportsTimedLifts() bool { return i.Mirrors[siteEntry]["lifts"] != "" }
 
-// SupportsBounds reports whether the instance obeys the zero_loss note in the ledger that limits how many records it may show to clients.
+// SupportsBounds reports whether the instance's release supports bounds for zero_loss. A bound is a ledger entry with a position beyond
+// which a front shows no records to clients.
 func (i *Instance) SupportsBounds() bool { return i.Mirrors[siteEntry]["bounds"] != "" }
 
 // MirrorNames yields the names of the mirrors that the instance declares.
@@ -120,8 +125,9 @@ func (i *Instance) Encode() ([]byte, error) {
 	return marshal(KindInstance, i.Key(), &j)
 }
 
-// movesSuffix is appended to the stored version of an instance that reads the ledger notes about topic ids and producers. Clients need
-// those notes to move between clusters. The suffix is not a field, because earlier releases refuse an entry with an unknown field.
+// movesSuffix is appended to an instance's stored version if the instance reads the ledger entries about topic ids and producers. Those
+// entries are needed to move running clients between clusters. A suffix is used instead of a field, because earlier releases refuse an
+// entry with an unknown field.
 const movesSuffix = "+moves"
 
 // AllSupportMoves reports whether every instance that may be serving clients reads the ledger notes about topic ids and producers. Until
@@ -130,12 +136,13 @@ func AllSupportMoves(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsMoves && i.mayServe(now) })
 }
 
-// preparedSuffix is appended, before movesSuffix, to the stored version of an instance that delays a prepared failover ([Origin.Prepared])
-// until the switch is decided. Any other instance would carry the failover out before the fronts make requests wait.
+// preparedSuffix is appended to an instance's stored version, before movesSuffix, if the instance supports prepared failovers
+// ([Origin.Prepared]). Such an instance delays the failover until the switch has decided to move the clients. An instance without the
+// suffix would carry the failover out before the fronts make requests wait.
 const preparedSuffix = "+prepared"
 
-// AllSupportPrepared reports whether every instance that may be running delays a prepared failover ([Origin.Prepared]) until the switch is
-// decided.
+// AllSupportPrepared reports whether every instance that may be running supports prepared failovers ([Origin.Prepared]). A switch requests
+// such a failover in advance, and instances must delay it until the switch has decided to move the clients.
 func AllSupportPrepared(instances []*Instance, now time.Time) bool {
 	return !slices.ContainsFunc(instances, func(i *Instance) bool { return !i.supportsPrepared && i.mayServe(now) })
 }

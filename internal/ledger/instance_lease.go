@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// MissingAcks returns the ids of the instances that have not yet applied a partition's newest state from the ledger, or that still have
-// earlier client writes in flight. It skips an instance whose lease ended more than [timing.LateWrite] ago, unless all is set. Callers set
-// all for topics that are mirrored with support for unclean leader elections.
+// MissingAcks returns the ids of the instances that have not yet acknowledged a partition's newest state. Such an instance has not read
+// that state from the ledger, or still has earlier client writes in flight. Unless all is set, MissingAcks skips an instance whose lease
+// ended more than [timing.LateWrite] ago. Callers set all for topics that are mirrored with support for unclean leader elections.
 func MissingAcks(instances []*Instance, p *Partition, all bool, now time.Time) []string {
 	n := PartitionOf(p.Topic, p.Partition)
 	var ids []string
@@ -129,8 +129,8 @@ func (r *Registrar) ackNeeded() bool {
 	return false
 }
 
-// renew writes the instance's entry with a new lease. The entry acknowledges only the ledger offsets that the instance had applied before
-// it began to wait for client writes in flight.
+// renew writes the instance's entry with a new lease. It first takes the offsets up to which the ledger has been applied, and then waits
+// for the client writes in flight. The entry acknowledges only the offsets from before that wait.
 func (r *Registrar) renew(ctx context.Context) error {
 	v := r.o.View
 	applied := make([]int64, Partitions)

@@ -34,7 +34,9 @@ type Key struct {
 	Kind      Kind
 	Topic     string
 	Partition int32
-	ID        string // an instance id, a mirror's name, a topic, mirror/shard, or subject/id
+	// ID is the rest of a key that belongs to no partition. Depending on Kind, it is an instance id, a mirror's name, a topic,
+	// mirror/shard, or subject/id.
+	ID string
 }
 
 const (
@@ -164,8 +166,8 @@ func (k Key) String() string {
 // so that one instance writes both with one transactional id.
 func (k Key) LedgerPartition() int32 {
 	if k.Kind == KindNote {
-		// A note whose id is a PartitionKey goes to the same ledger partition as that partition's state. So every instance applies the note
-		// and the state in the order in which they were written.
+		// A general-purpose entry (note) whose id is a PartitionKey goes to the same ledger partition as that partition's state. So every
+		// instance applies the note and the state in the order in which they were written.
 		return PartitionFor(noteKeyOf(k).id, Partitions)
 	}
 	if k.Kind.isGlobal() {

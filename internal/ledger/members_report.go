@@ -14,11 +14,12 @@ import (
 // memberReportNote holds the group members that an instance has seen in clients' requests, for a switch. Its subject is heard.INSTANCE.
 var memberReportNote = Declare[MemberReport]("heard.*", PerInstance, "9952a59d")
 
-// MemberReport is the ledger note in which an instance lists the consumer group members that use its fronts. The instance writes the report
-// in response to a state of a switch, so that the switch can create seats for those members.
+// MemberReport is the ledger entry in which an instance lists the consumer group members that use its fronts. The instance writes the
+// report during a switch, so that the switch can create seats for those members.
 type MemberReport struct {
 	Attempt int64 `json:"attempt"`
-	// Seq is the sequence number of the switch state that the report responds to, in the ledger that leads the switch.
+	// Seq is the sequence number of the switch state that the report responds to. If both clusters' ledgers store the switch, the number is
+	// that of the ledger in which the switch is decided.
 	Seq     int64 `json:"seq"`
 	Partial bool  `json:"partial,omitempty"`
 	// Members is a list of [seats.AcceptedMember] in JSON, compressed with gzip.
@@ -28,10 +29,11 @@ type MemberReport struct {
 // maxUnpackedBytes limits the size of a decompressed list of group members. The limit is far above what a [seats.MemberTable] holds.
 const maxUnpackedBytes = 64 << 20
 
-// Note returns the report as an instance's ledger note, with as many of the group members in news as fit into a note.
-func (h MemberReport) Note(mirror, instance string, news seats.MemberChanges) *Note {
-	h.Partial = news.Partial
-	for all := news.Sightings; ; all, h.Partial = all[:len(all)*3/4], true {
+// Note returns the report as a ledger entry of the given instance. The entry lists as many of the group members in changes as fit into
+// [MaxNoteBytes].
+func (h MemberReport) Note(mirror, instance string, changes seats.MemberChanges) *Note {
+	h.Partial = changes.Partial
+	for all := changes.Sightings; ; all, h.Partial = all[:len(all)*3/4], true {
 		var packed bytes.Buffer
 		if len(all) > 0 {
 			w := gzip.NewWriter(&packed)

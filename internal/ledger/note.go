@@ -50,7 +50,7 @@ func (n *Note) matches(pattern string) bool {
 	return ok
 }
 
-// Tombstone returns the note that deletes n.
+// Tombstone returns a Note that deletes n from the ledger when it is written.
 func (n *Note) Tombstone() *Note { return &Note{Subject: n.Subject, ID: n.ID} }
 
 // Topic returns the name of the topic that the note is about, or "". If this release has not declared the note's subject, Topic returns the
@@ -80,7 +80,7 @@ func decodeNote(k Key, value []byte) (*Note, error) {
 	return &Note{Subject: key.subject, ID: key.id, Value: j.Value}, nil
 }
 
-// Note returns a note, or nil if there is none. It takes no lock.
+// Note returns the general-purpose entry with the given subject and id, or nil if there is none. It takes no lock.
 func (v *View) Note(subject, id string) *Note {
 	found, _ := v.notes.Load(noteKey{subject, id})
 	n, _ := found.(*Note)

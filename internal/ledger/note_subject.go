@@ -23,9 +23,10 @@ const (
 	AfterTopic                // The note's id begins with a topic. The note outlives the topic, and its writer removes it.
 	PerMirror                 // The note's id names a mirror. The note stays until its writer replaces or removes it.
 	PerInstance               // The note belongs to an instance, and is removed when the instance has ended.
-	PerTask                   // The note is for one failover, switch, drill, creation or deletion, and is removed long after it.
-	PerCluster                // The ledger has only one such note, which is never removed.
-	PerLedger                 // The note describes the ledger's own topic, so an import or a move doesn't copy it unchanged.
+	// The note is for one failover, switch, drill, creation or deletion, and is removed long after that has ended.
+	PerTask
+	PerCluster // The ledger has only one such note, which is never removed.
+	PerLedger  // The note describes the ledger's own topic, so an import or a move doesn't copy it unchanged.
 )
 
 // Subject is a typed handle for one kind of general-purpose ledger entry ([Note]). It creates, looks up and decodes the notes of that kind,
@@ -94,7 +95,7 @@ func (s Subject[T]) Find(v Notes, id string) *Note {
 	return v.Note(s.name, id)
 }
 
-// Any reports whether [Subject.All] would return a note.
+// Any reports whether the ledger has at least one note of this subject.
 func (s Subject[T]) Any(v *View) bool {
 	_, ok := v.notesBySubject.Load(s.name)
 	return ok

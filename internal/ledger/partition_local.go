@@ -13,12 +13,13 @@ type Tail struct {
 	Position  int64 // the first source offset that is not mirrored yet; at least VEnd
 	PEnd      int64 // the destination broker's offset at which the last visible batch ends
 	PEpoch    int32 // the destination's leader epoch when this end was observed
-	EverShown int64 // EverShown is an offset above which no client has ever been shown anything. It is at least Position.
+	EverShown int64 // EverShown is an upper limit for the offsets that clients have ever been shown. It is at least Position.
 	Sure      bool  // Sure is set if EverShown is certain, because the mirror has requested the source's end offset.
-	// Gen is the generation number with which the mirror was writing batches. [Partition.Tail] uses it to detect an outdated Tail.
+	// Gen is the generation number of the range of the log to which the mirror was appending. [Partition.Tail] uses the number to detect an
+	// outdated Tail.
 	Gen int16
-	// Newest is the newest epoch in the log's leader epoch history at the time. [Partition.Tail] uses it to detect a Tail that is newer
-	// than its snapshot.
+	// Newest is the newest leader epoch that the log had when this Tail was published. [Partition.Tail] uses it to detect a Tail that is
+	// newer than the partition's snapshot of the ledger.
 	Newest int32
 }
 
@@ -56,9 +57,9 @@ type SourceTxn struct {
 	LastWrite   time.Time `json:"last_write,omitzero"`
 }
 
-// LocalState holds the facts about a mirrored partition that this instance keeps only in memory, not in the ledger: the log's current end,
-// the mirroring status, and hints for offset look-ups. All snapshots of the partition share one LocalState, which is safe for concurrent
-// use.
+// LocalState holds the facts about a mirrored partition that this instance keeps only in memory, not in the ledger. These are the log's
+// current end, the mirroring status, and hints for offset look-ups. All snapshots of the partition ([Partition]) share one LocalState,
+// which is safe for concurrent use.
 type LocalState struct {
 	tail   atomic.Pointer[Tail]
 	status atomic.Pointer[PartitionStatus]

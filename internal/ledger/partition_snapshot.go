@@ -67,9 +67,9 @@ func (p *Partition) Flows() bool {
 // Tail returns the log end that this instance's mirror has published, if that end matches this snapshot. Otherwise the result's Known is
 // false.
 //
-// An end can fail to match in two ways. An end from before a truncation, or from before another instance mirrored the partition, may
-// include batches that are now hidden. An end that is newer than the snapshot may include records of a new leader epoch, which the snapshot
-// would assign to the previous epoch.
+// An end that is older than the snapshot doesn't match if the log has since been truncated, or mirrored by another instance. That end may
+// include batches that are now hidden. An end that is newer than the snapshot doesn't match if it has a new leader epoch. The snapshot
+// would assign that epoch's records to the previous epoch.
 func (p *Partition) Tail() Tail {
 	if p.Live == nil || p.Log == nil || p.Log.Open() == nil {
 		return Tail{}
@@ -92,7 +92,7 @@ type partitionSlot struct {
 	// View.mu guards the fields below.
 	state             *PartitionState
 	stateErr          error
-	highestStateEpoch int64 // the highest state epoch that was read since the last tombstone
+	highestStateEpoch int64 // the highest StateEpoch that was read since the last tombstone
 	checkpoint        *Checkpoint
 	cpErr             error
 	command           *Command
@@ -116,7 +116,7 @@ func (s *partitionSlot) setState(r *PartitionState, err error) {
 		s.highestStateEpoch = 0
 		s.local = newLocalState() // A later state under this key will describe another log.
 	case r.StateEpoch <= s.highestStateEpoch:
-		// A Writer always raises the state epoch by one. This epoch has not risen, so the ledger must have lost writes.
+		// A Writer raises StateEpoch by one with each write. This entry's StateEpoch has not risen, so the ledger must have lost writes.
 		s.state = nil
 		s.stateErr = fmt.Errorf("ledger entry %q: state epoch %d follows %d: %w", r.Key(), r.StateEpoch, s.highestStateEpoch, ErrLost)
 	default:

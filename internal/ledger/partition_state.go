@@ -45,8 +45,8 @@ func (id *ID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// PartitionState is the main ledger entry of one mirrored partition. It holds the partition's state, such as MIRRORING, the mapping between
-// the brokers' offsets and those that clients see, and the results of the last failover and failback. The values that a [View] returns are
+// PartitionState is the main ledger entry of one mirrored partition. It holds the partition's state, such as MIRRORING, and the results of
+// the last failover and failback. It also maps the brokers' offsets to the offsets that clients see. The values that a [View] returns are
 // shared, so change only the copy that [PartitionState.Next] returns.
 type PartitionState struct {
 	V         int // the format version that was read; Encode ignores it
@@ -61,7 +61,7 @@ type PartitionState struct {
 	// one.
 	StateEpoch int64
 	Error      string // why the partition is FAILED; while STOPPED, why the newest failback was refused
-	Retries    int    // tries since the last success
+	Retries    int    // the number of retries since the last success
 	// Causes is derived from Error and Left.Why when the entry is decoded. Encode ignores it, so it is set only in a state that was read
 	// from the ledger.
 	Causes FailureCauses
@@ -78,7 +78,7 @@ type PartitionState struct {
 	// CopyFrom is when the mirror last began to copy a compacted topic from the source's log start offset, whether or not that copy is
 	// finished. It is zero if unknown (M26).
 	CopyFrom time.Time
-	// Plain is set if the topic may have been uncompacted at some time since the log was begun or last rebuilt in full
+	// Plain is set if the topic's cleanup.policy may have lacked compact at some time since the log was begun or last rebuilt in full
 	// ([epoch.Book.Plain]).
 	Plain bool
 
@@ -92,30 +92,30 @@ type PartitionState struct {
 	DiscardLocal bool // whether the failback may drop this cluster's diverged records
 
 	CommandSeq int64 // the Seq of the newest [Command] that has been handled
-	// Past lists the earlier histories (lineages) of this log, and how much of each remains. SourcePast does the same for the source's log.
-	// SourceLineage is the id of the source log's current history. It is "" if the source's ledger had no state for the partition during
-	// LOG_ALIGNMENT.
+	// Past lists the earlier histories of this log, and how much of each remains. SourcePast does the same for the source's log.
+	// SourceLineage is the id of the source log's current history. SourceLineage is "" if the source's ledger had no state for the
+	// partition during LOG_ALIGNMENT.
 	Past          []epoch.Past
 	SourceLineage string
 	SourcePast    []epoch.Past
 	Left          *Left // where mirroring ended at the latest failover
 	// Cut is the range that the latest failback truncated. It is nil before the first failback, or if an older release made that failback.
 	Cut *Truncation
-	// CutAt is the StateEpoch of the latest write that truncated the log. Offsets that an earlier checkpoint reports as shown to clients
-	// may no longer exist.
+	// CutAt is the StateEpoch with which the log's latest truncation was stored. A checkpoint with a lower StateEpoch may refer to offsets
+	// that no longer exist.
 	CutAt int64
-	// Checked applies to a STOPPED partition. It is the broker's latest leader epoch under which Lockstep verified that the log still
-	// reaches the offset at which clients' writes begin (H4, F5). Under a later leader epoch, clients get retriable errors until Lockstep
-	// has verified this again.
+	// Checked is the broker's latest leader epoch under which Lockstep has verified the log of a STOPPED partition. The log must still
+	// reach the offset at which clients' writes begin (H4, F5). Under a later leader epoch, clients get retriable errors until Lockstep has
+	// verified the log again.
 	Checked int32
 }
 
 // FailureCauses is a set of flags that say why a partition's mirroring failed, or why its failover could not catch up. The flags are
 // derived from the error texts in the ledger, so that code can act on a cause without parsing the texts.
 type FailureCauses struct {
-	// LostRecords is set if the partition is FAILED in order to keep the many records that its source has lost at once.
+	// LostRecords is set if the source has lost many records at once. The partition is then FAILED, so that the copy keeps those records.
 	LostRecords bool
-	// OwnRecords is set if LOG_ALIGNMENT would have to truncate the partition's own records, and no operator has allowed that.
+	// OwnRecords is set if LOG_ALIGNMENT would have to hide records that clients wrote to this cluster, and no operator has allowed that.
 	OwnRecords bool
 	LeftFailed bool // LeftFailed is set if the latest failover could not catch up, because the partition was FAILED.
 }
@@ -125,14 +125,14 @@ type FailureCauses struct {
 type Truncation struct {
 	From int64 `json:"from"`
 	End  int64 `json:"end"`
-	// Same is the offset up to which both clusters' logs agreed, if the log had to be truncated below that offset to remove a whole
-	// transaction (R7). Otherwise Same is 0.
+	// Same is normally 0. It is set if the truncation had to begin earlier than the clusters' logs diverge, in order to hide a whole
+	// transaction (R7). It is then the offset up to which the logs agreed.
 	Same int64 `json:"same,omitempty" since:"5"`
 }
 
 // LastMirrored holds the leader epoch and the offset up to which a partition had been copied from another cluster when it was failed over.
-// A failback uses them to find the records that both clusters share. They are valid only while the other cluster's log keeps its cluster
-// id, its topic id and the id of its history (H7).
+// A failback uses them to find the records that both clusters share. They are valid only as long as Cluster, TopicID and Lineage (the id of
+// a log's history) still match the other cluster's log (H7).
 type LastMirrored struct {
 	Cluster string `json:"cluster"`
 	TopicID ID     `json:"topicId"`
@@ -157,7 +157,7 @@ func (r *PartitionState) Key() string { return PartitionKey(r.Topic, r.Partition
 // Begun reports whether the partition's topic exists on the destination, or has existed there, according to this entry.
 func (r *PartitionState) Begun() bool { return !r.TopicID.IsZero() || len(r.Log.Spans) > 0 }
 
-// Next returns a copy of r for the caller to change, with the next state epoch.
+// Next returns a copy of r for the caller to change, with StateEpoch raised by one.
 func (r *PartitionState) Next() *PartitionState {
 	n := *r
 	n.StateEpoch++

@@ -18,8 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// All ledger notes of a switch have the mirror's name as their id, so they share a ledger partition. An instance that has read its own note
-// back has therefore read all earlier notes of that switch.
+// All ledger entries of a switch have the mirror's name as their id, so they go to the same partition of the ledger topic. An instance that
+// has read its own entry back has therefore read all earlier entries of that switch.
 var (
 	// switchNote holds a proposal for a switch's state. Each proposal has its own subject, switch.SEQ.RANDOM, so that compaction can't
 	// change which proposal came first.
@@ -32,26 +32,28 @@ var (
 // got, and who set this state. All fronts follow it.
 type Switch struct {
 	epoch.Switch
-	Token    string    `json:"token"`    // a random value by which the writer recognises whether its proposal has won
+	// Token is a random value. If several instances propose a state at once, each uses its Token to recognise whether its proposal has won.
+	Token    string    `json:"token"`
 	Instance string    `json:"instance"` // the instance that wrote this state
 	By       string    `json:"by,omitempty"`
 	At       time.Time `json:"at"`
 	// LimitMillis is how long the state may last before any instance may abort the switch.
 	LimitMillis int64  `json:"limitMs,omitempty"`
-	Peer        bool   `json:"peer,omitempty"` // whether a Lockstep in front of the source takes part
+	Peer        bool   `json:"peer,omitempty"` // Peer is set if the source has a Lockstep of its own that takes part in the switch.
 	AbortReason string `json:"why,omitempty"`  // why the switch was aborted
 
 	Err    error `json:"-"` // set if the stored state is unreadable; it is then treated as FENCED
 	offset int64
 }
 
-// SwitchAck is the ledger note with which an instance confirms that it has put a state of a switch into effect, or reports why it can't.
-// The instance that runs the switch waits for these notes before it goes on.
+// SwitchAck is the ledger entry with which an instance confirms that it has put a state of a switch into effect, or reports why it can't.
+// The instance that runs the switch waits for these entries before it goes on.
 type SwitchAck struct {
 	Seq   int64 `json:"seq"`             // the sequence number of the state that the instance has put into effect
 	Front bool  `json:"front,omitempty"` // whether the instance serves a front; if so, every switch waits for it
-	// Error says why the instance can't take part in the state Seq. Error has another meaning if that state is FREE or POINTED, or if a
-	// later state is not in effect yet. It then names a client whose writes delay the switch's fence.
+	// Error normally says why the instance can't put the state Seq into effect. In two cases, Error instead names a client whose writes
+	// keep the fronts from reaching FENCED. The cases are that the state Seq is FREE or POINTED, and that a later state is not in effect
+	// yet.
 	Error string `json:"error,omitempty"`
 	// These fields describe the clients of the instance's fronts, since the fronts last began to make requests wait for a switch.
 	Connections int   `json:"connections,omitempty"`
@@ -78,8 +80,8 @@ type switchCache struct {
 	lastInboundMillis   atomic.Int64 // when a switch was last about to move clients to this cluster, in Unix ms
 }
 
-// apply updates the cache with a ledger note, or with its removal if n is nil. An instance changes a switch's state by writing a proposal
-// with the next sequence number, Seq. The cached state never goes back, not even if the ledger loses writes.
+// apply updates the cache with the ledger entry n, or with the entry's removal if n is nil. An instance changes a switch's state by writing
+// a proposal with the next sequence number, Seq. The cached state never goes back, not even if the ledger loses writes.
 func (s *switchCache) apply(k noteKey, n *Note, offset int64) {
 	if id, ok := matchWildcard(switchAckNote.name, k.subject); ok {
 		s.applyAck(k.id, id, n)
@@ -137,22 +139,22 @@ func (s *switchCache) notifyChanged() {
 func (s *switchCache) applyAck(mirror, escaped string, n *Note) {
 	id, err := url.PathUnescape(escaped)
 	if n == nil || err != nil {
-		// This instance may never have read the deleted acknowledgement, because of compaction or because it began reading later. In that
-		// case, assume that the acknowledgement came from a front.
+		// This instance may never have read the deleted acknowledgement, because compaction had already removed it or because the instance
+		// began reading later. In that case, assume that the acknowledgement came from an instance with a front.
 		if was, known := s.acks[mirror][id]; was.Front || !known {
 			s.frontDeregisteredAt[mirror] = time.Now()
 		}
 		delete(s.acks[mirror], id)
 		return
 	}
-	m, err := switchAckNote.Read(n)
+	ack, err := switchAckNote.Read(n)
 	if err != nil {
-		m = &SwitchAck{Seq: -1, Front: true, Error: err.Error()}
+		ack = &SwitchAck{Seq: -1, Front: true, Error: err.Error()}
 	}
 	if s.acks[mirror] == nil {
 		s.acks[mirror] = map[string]SwitchAck{}
 	}
-	s.acks[mirror][id] = *m
+	s.acks[mirror][id] = *ack
 }
 
 func (s *switchCache) state(mirror string) Switch {
@@ -165,8 +167,8 @@ func (s *switchCache) state(mirror string) Switch {
 // Switch returns the state of a mirror's switch. It takes no lock.
 func (v *View) Switch(mirror string) Switch { return v.switches.state(mirror) }
 
-// SwitchChanged returns a channel that is closed at the next change of a switch's state, of an acknowledgement, or of a query or report
-// about [Passed].
+// SwitchChanged returns a channel that is closed at the next change of a switch's state or of an acknowledgement. It is also closed when an
+// instance queries or reports the number of forwarded records ([Passed]).
 func (v *View) SwitchChanged() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -194,28 +196,28 @@ func (v *View) SwitchAcks(mirror string) map[string]SwitchAck {
 
 // HasFront reports whether a mirror has a front, or had a front that may only be restarting (W38).
 //
-// An instance removes its [SwitchAck] when it shuts down. Its successor serves requests from the ledger before it has stored a new
-// SwitchAck. So a missing SwitchAck alone doesn't show that the front is gone. The front is treated as gone only after some instance has
-// run for a while without it. Each removal is remembered when it is read from the ledger, so the result doesn't depend on when HasFront is
-// first called.
+// An instance removes its [SwitchAck] when it shuts down. After a restart, the instance already acts on the ledger before it has stored a
+// new SwitchAck. So a missing SwitchAck alone doesn't show that the front is gone. The front is treated as gone only after some instance
+// has run for a while without the front. The time of each removal is remembered when the removal is read from the ledger. So the result
+// doesn't depend on when HasFront is first called.
 func (v *View) HasFront(mirror string, now time.Time) bool {
 	v.mu.Lock()
-	left := v.switches.frontDeregisteredAt[mirror]
+	deregisteredAt := v.switches.frontDeregisteredAt[mirror]
 	registered := false
-	for _, m := range v.switches.acks[mirror] {
-		registered = registered || m.Front
+	for _, ack := range v.switches.acks[mirror] {
+		registered = registered || ack.Front
 	}
 	v.mu.Unlock()
-	if registered || left.IsZero() {
+	if registered || deregisteredAt.IsZero() {
 		return registered
 	}
-	return now.Sub(left) < timing.FrontRestartGrace || !slices.ContainsFunc(v.Instances(), func(i *Instance) bool {
+	return now.Sub(deregisteredAt) < timing.FrontRestartGrace || !slices.ContainsFunc(v.Instances(), func(i *Instance) bool {
 		return now.Before(i.Lease) && !i.Started.IsZero() && now.Sub(i.Started) >= timing.FrontRestartGrace
 	})
 }
 
-// Prepared reports whether the partition has a failover command that a switch gave ahead of its decision ([Origin.Prepared]), and is not
-// STOPPED yet. p may be nil.
+// Prepared reports whether a switch has requested the partition's failover in advance ([Origin.Prepared]), and the partition is not STOPPED
+// yet. p may be nil.
 func (p *Partition) Prepared() bool {
 	return p.Mark() > 0 && p.Command.By.Prepared && p.Record.State != epoch.StateStopped
 }
@@ -286,14 +288,14 @@ func (v *View) outdatedProposals(mirror string) (es []entry) {
 	return es
 }
 
-// PutSwitchAck stores the notes in with, and then an instance's acknowledgement of a switch's state. It returns when this instance has read
-// them back.
-func (w *Writer) PutSwitchAck(ctx context.Context, mirror, instance string, m SwitchAck, with ...*Note) error {
-	return w.PutNotes(ctx, append(with, switchAckNote.With(url.PathEscape(instance)).New(mirror, m))...)
+// PutSwitchAck stores the given notes, and then an instance's acknowledgement of a switch's state. It returns when this instance has read
+// all of these entries back.
+func (w *Writer) PutSwitchAck(ctx context.Context, mirror, instance string, ack SwitchAck, notes ...*Note) error {
+	return w.PutNotes(ctx, append(notes, switchAckNote.With(url.PathEscape(instance)).New(mirror, ack))...)
 }
 
-// instanceTombstones returns tombstones for the notes that an instance has written for switches: its acknowledgements, its reports and its
-// queries.
+// instanceTombstones returns tombstones for the ledger entries that an instance has written for switches: its acknowledgements, its reports
+// and its queries.
 func (v *View) instanceTombstones(instance string) (es []entry) {
 	es = v.passedTombstones(instance)
 	v.mu.Lock()

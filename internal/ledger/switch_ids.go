@@ -17,8 +17,8 @@ var (
 	ProducersNote = Declare[producers.FailoverState]("producers", PerPartition, "9fd705b")
 )
 
-// noteCache holds, in decoded form, the ledger notes that the proxy needs for clients' requests: the topic ids that clients see, the
-// producers' states at a failover, the detaches and the fills. With the cache, the proxy's event loops don't have to parse JSON.
+// noteCache holds, in decoded form, the ledger entries that the proxy needs for clients' requests, so that the proxy's event loops don't
+// have to parse JSON. These are the topic ids that clients see, the producers' states at a failover, the detaches and the fills.
 type noteCache struct {
 	shownIDs           sync.Map     // topic → ID
 	failoverProducers  sync.Map     // PartitionKey → the producers' states at the failover
@@ -27,8 +27,8 @@ type noteCache struct {
 	fills              fillCache
 }
 
-// cacheNote updates the cache of decoded notes with a note, or with its removal if n is nil. If the note is unreadable, the previous note
-// stays in use, except that an unreadable detach note closes its topic. The caller holds v.mu.
+// cacheNote updates the cache of decoded entries with n, or with the entry's removal if n is nil. If n is unreadable, the entry's previous
+// value stays in use. The exception is an unreadable [Detachment], which closes its topic to clients. The caller holds v.mu.
 func (v *View) cacheNote(k noteKey, n *Note) {
 	var err error
 	switch k.subject {
@@ -81,7 +81,8 @@ func (m *noteCache) applyProducers(key string, n *Note) error {
 		return err
 	}
 	if IsDrillTopic(key) {
-		// No client moves in a drill. So a drill must not count as a failover, and the proxy must go on fencing the members of real groups.
+		// No client moves in a drill, so a drill must not count as a failover. Otherwise the proxy would stop fencing the members of real
+		// groups.
 		return nil
 	}
 	m.failoverProducers.Store(key, s)
@@ -125,7 +126,7 @@ func (v *View) TopicByAlias(id [16]byte) (string, bool) {
 }
 
 // FailoverProducers returns the producers' states that were stored in the ledger at the latest failover of r's partition. It returns nil if
-// that note is missing or belongs to an earlier failover.
+// no states are stored, or if they belong to an earlier failover.
 func (v *View) FailoverProducers(r *PartitionState) *producers.FailoverState {
 	found, _ := v.index.notes.failoverProducers.Load(r.Key())
 	s, _ := found.(*producers.FailoverState)
@@ -148,7 +149,7 @@ func (v *View) EachFailoverProducers(yield func(*producers.FailoverState) bool) 
 }
 
 // ClientsMovedWithin reports whether clients may have moved to this cluster less than d ago. That is so if, in that time, any partition was
-// failed over or a switch decided to fail partitions over. It doesn't read the clock if neither has ever happened.
+// failed over or a switch decided to fail partitions over. It reads the clock only if one of these has ever happened.
 func (v *View) ClientsMovedWithin(d time.Duration) bool {
 	at := max(v.index.notes.lastFailoverMillis.Load(), v.switches.lastInboundMillis.Load())
 	return at > 0 && time.Since(time.UnixMilli(at)) < d

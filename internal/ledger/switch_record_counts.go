@@ -25,8 +25,8 @@ type Passed struct {
 	Unsettled Touched `json:"unsettled,omitzero"`
 }
 
-// RecordCount is the number of records that fronts have forwarded to one topic. It gives an upper limit for how far those writes have
-// advanced the topic's offsets.
+// RecordCount is the number of records that fronts have forwarded to one topic. It is compared with the growth of the topic's logs, to
+// detect producers that bypass the fronts.
 type RecordCount struct {
 	// Offsets is how far the forwarded writes may have advanced the topic's logs. It counts each record, plus one transaction marker for
 	// each transactional batch.
@@ -93,11 +93,11 @@ func (v *View) PassedQueries(side epoch.Side) map[string]QueryID {
 
 // PassedReport returns an instance's newest report of record counts. The caller must not change it.
 func (v *View) PassedReport(side epoch.Side, instance string) PassedReport {
-	a, _ := passedReportNote.With(url.PathEscape(instance)).Shared(v, side.String()) // An unreadable report is treated as no report.
-	if a == nil {
+	report, _ := passedReportNote.With(url.PathEscape(instance)).Shared(v, side.String()) // An unreadable report is treated as no report.
+	if report == nil {
 		return PassedReport{}
 	}
-	return *a
+	return *report
 }
 
 // FrontDeregisteredAt returns when this instance last read from the ledger that a front of the mirror had deregistered.

@@ -16,10 +16,11 @@ type ClientLocation struct {
 	Moving        bool // a switch is in progress
 	Lost          bool // the switch expects no response from the source
 	Aborted       bool // the newest switch was aborted, and did not move the clients
-	// Unfenced is set if the clients last left this cluster without the switch's fence, in which fronts make requests wait.
-	Unfenced   bool
-	Attempt    int64
-	EpochRaise int32     // what is added to the source's leader epochs ([epoch.Switch])
+	// Unfenced is set if the last switch away from this cluster moved the clients without first making their requests wait.
+	Unfenced bool
+	Attempt  int64
+	// EpochRaise is added to the source's leader epochs, for clients that have seen the destination's higher epochs ([epoch.Switch]).
+	EpochRaise int32
 	Since      time.Time // when the switch's state was set
 	Err        error     // set if the switch's state is unreadable
 	state      epoch.Switch
@@ -77,18 +78,21 @@ func (v *View) WritesBlocked(p *Partition) bool {
 	return stopped && v.Role(p).WritesBlocked()
 }
 
-// FailoverDue reports whether a switch has been decided, and only the partition's failover is left to do ([sites.Partition.FailoverDue]). p
-// may be nil. It takes no lock.
+// FailoverDue reports whether a switch has decided to move the clients, and only the partition's failover is left to do
+// ([sites.Partition.FailoverDue]). p may be nil. It takes no lock.
 func (v *View) FailoverDue(p *Partition) bool { return p.Prepared() && v.Role(p).FailoverDue() }
 
-// CopyComplete reports whether a partition only waits for the failover of a planned switch, and the snapshot p shows where its copy ends.
-// The last checkpoint and the switch's decision are stored in different ledger partitions. So the result is true only if this instance has
-// read the whole ledger since it read the decision. CopyComplete takes no lock.
+// CopyComplete reports whether a planned switch has copied all of a partition, the snapshot p shows the copy's end, and only the failover
+// is left to do.
+//
+// The copy's end and the switch's decision to move the clients are stored in different partitions of the ledger topic. So the result is
+// true only if this instance has read the whole ledger since it read the decision. CopyComplete takes no lock.
 func (v *View) CopyComplete(p *Partition) bool {
 	if !v.FailoverDue(p) || v.ReadersMustWait(p) || p.Record.State != epoch.StateMirroring {
 		return false
 	}
-	decision, _ := v.switches.states.Load(p.Record.Mirror) // A failover is due only after a decision, so the state exists.
+	// A failover is due only after a switch has stored its decision, so this look-up succeeds.
+	decision, _ := v.switches.states.Load(p.Record.Mirror)
 	now, read := v.SyncedSince(decision.(*cachedSwitch).readAt)
 	return read && now.Partition(p.Topic, p.Partition) == p
 }
@@ -106,7 +110,7 @@ func (v *View) ReadersMustWait(p *Partition) bool {
 	case p.Mark() <= 0:
 		return false // The partition's newest command doesn't come from a switch.
 	case !(epoch.Book{Log: &p.Record.Log}).BeforeCut():
-		return false // The log is not open for clients' records, so the failover has not been stored, or has been undone.
+		return false // The log doesn't accept clients' records. So the failover has not been stored yet, or has been undone.
 	case !v.Role(p).Undecided():
 		return false // The switch can no longer be aborted, so the records that the failover has appended will stay.
 	}

@@ -32,8 +32,8 @@ func HashTopic(nameOrID []byte) TopicHash {
 	return h
 }
 
-// maxTouched is the most topics that a [Touched] lists. It bounds a connection's memory, and keeps the list small enough for a ledger note
-// and for a request to the other cluster's Lockstep.
+// maxTouched is the most topics that a [Touched] lists. The limit bounds a connection's memory. It also keeps the list small enough for a
+// ledger entry, and for a request to the other cluster's Lockstep.
 const maxTouched = 2048
 
 // Add adds one topic.
@@ -56,7 +56,7 @@ func (t *Touched) Join(o Touched) {
 	}
 }
 
-// Note returns the set as the ledger note that an instance stores together with its acknowledgement of the state FENCED.
+// Note returns the set as a ledger entry. An instance stores that entry together with its acknowledgement of the state FENCED.
 func (t Touched) Note(mirror, instance string) *Note {
 	return touchedNote.With(url.PathEscape(instance)).New(mirror, t)
 }

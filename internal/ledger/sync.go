@@ -29,8 +29,8 @@ type view = View
 // function takes the SyncedView as an argument, or creates it if only the function knows the right moment. A caller that discards the
 // SyncedView says why in a comment.
 //
-// Two cases need no SyncedView. The instance that is assigned a ledger partition has read all partition states in it. And an instance that
-// has read an entry has also read all earlier entries of the same ledger partition.
+// Two cases need no SyncedView. First, the instance that is assigned a partition of the ledger topic has read every [PartitionState] in
+// that partition. Second, an instance that has read an entry has also read all earlier entries in the same partition of the ledger topic.
 type SyncedView struct{ *view }
 
 // View returns the underlying [View], for functions that take a plain View, such as [Subject.All].
@@ -39,14 +39,15 @@ func (c SyncedView) View() *View { return c.view }
 // SyncedSince reports whether this instance's copy of the ledger contains everything that was written before t. It sends no request and
 // takes no lock, so an event loop can call it.
 func (v *View) SyncedSince(t time.Time) (SyncedView, bool) {
-	read := v.freshAt.Load()   // when the fetches last reached the end of every ledger partition
-	asked := v.syncedAt.Load() // when Sync last requested end offsets that have since been reached
+	freshAt := v.freshAt.Load()   // when the fetches last reached the end of every ledger partition
+	syncedAt := v.syncedAt.Load() // when Sync last requested end offsets that have since been reached
 	switch {
-	case read == nil:
-		// The copy can't be relied on. A ledger partition is still being read from its start, or the topic may not be the valid ledger.
-	case read.After(t):
+	case freshAt == nil:
+		// The copy of the ledger can't be relied on. A partition of the ledger topic is still being read from its start, or the topic may
+		// not be the valid ledger.
+	case freshAt.After(t):
 		return SyncedView{v}, true // Fetches that were sent after t have reached the ledger's end.
-	case asked != nil && asked.After(t):
+	case syncedAt != nil && syncedAt.After(t):
 		return SyncedView{v}, true // The leaders' end offsets were requested after t, and the ledger has been read that far.
 	}
 	return SyncedView{}, false
@@ -70,7 +71,8 @@ func (v *View) Sync(ctx context.Context, t time.Time) (SyncedView, error) {
 	}
 }
 
-// nextRead returns a channel that is closed the next time this instance has read to the ledger's end at some broker.
+// nextRead returns a channel that is closed the next time that a response from any broker confirms that this instance has read to the
+// ledger's end.
 func (v *View) nextRead() <-chan struct{} {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -95,14 +97,15 @@ func (r *reader) serveSyncs(ctx context.Context) {
 		if !ctxsync.Wait(ctx, v.syncWanted) {
 			return
 		}
-		backoff.Sleep(ctx, time.Millisecond) // The request must come after the times that the callers passed, even by a coarse clock.
-		asked := time.Now()
+		// The request's time must be later than the times that the callers of Sync passed, even if the clock is coarse.
+		backoff.Sleep(ctx, time.Millisecond)
+		requestedAt := time.Now()
 		if !v.Ready() || r.reachEnds(ctx) != nil {
 			backoff.Sleep(ctx, retryPause)
 			continue
 		}
 		v.mu.Lock()
-		v.syncedAt.Store(&asked)
+		v.syncedAt.Store(&requestedAt)
 		v.wakeSyncs()
 		v.mu.Unlock()
 	}

@@ -146,7 +146,8 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, name string, rf int) T
 // FindTopic returns the destination's ledger topic, or the topic that [EnsureTopic] would create. A topic that would be created has the
 // name [FormerTopic] if the user is authorised only for that name. The result has a Name even after an error.
 func FindTopic(ctx context.Context, adm *kadm.Client, rf int) (TopicInfo, error) {
-	former := DescribeTopic(ctx, adm, FormerTopic, rf) // Check the former name first, because moving the ledger deletes that topic last.
+	// Check the former name first, because a move of the ledger to the new name deletes the former topic as its last step.
+	former := DescribeTopic(ctx, adm, FormerTopic, rf)
 	own := DescribeTopic(ctx, adm, Topic, rf)
 	f := former.status()
 	o := own.status()
@@ -174,8 +175,9 @@ func FindTopic(ctx context.Context, adm *kadm.Client, rf int) (TopicInfo, error)
 	return own, nil
 }
 
-// ReserveFormerName creates an empty topic under the name that earlier releases gave the ledger. Without that topic, an earlier release
-// would create an empty ledger under the name after the ledger has moved, and would treat it as valid.
+// ReserveFormerName creates an empty topic under the name that earlier releases gave the ledger. The topic is needed after the ledger has
+// moved to its new name. Without it, an earlier release would create an empty ledger under the former name, and would treat that ledger as
+// valid.
 func ReserveFormerName(ctx context.Context, adm *kadm.Client, rf int) error {
 	_, err := adm.CreateTopic(ctx, 1, int16(rf), nil, FormerTopic)
 	switch {
@@ -202,7 +204,9 @@ func (p TopicInfo) ensure(ctx context.Context, adm *kadm.Client) (done bool, err
 				return false, fmt.Errorf("partition %d has no leader; are its brokers up?", x.Partition)
 			}
 		}
-		if p.Name == FailoversTopic { // The descriptions of failovers in this topic are worth writing whatever its configs are.
+		if p.Name == FailoversTopic {
+			// This topic only keeps a second copy of facts about failovers. That copy is worth writing under any configs, so they are not
+			// checked.
 			return true, nil
 		}
 		return true, CheckTopic(ctx, adm, p.TopicDetail)

@@ -65,8 +65,8 @@ func (v *View) Lost(topic string) (lost bool) {
 	return lost
 }
 
-// markTrusted declares that the ledger is not an unnoticed replacement of a lost ledger. A View with a [ViewOptions.Guard] becomes ready
-// only after this call.
+// markTrusted is called once a check has shown that the ledger topic is not an empty replacement of a lost ledger. A View with a
+// [ViewOptions.Guard] becomes ready only after this call.
 func (v *View) markTrusted() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -75,18 +75,19 @@ func (v *View) markTrusted() {
 }
 
 // Gone reports whether the ledger topic that this View has read is missing or has been replaced. The View then keeps its entries unchanged,
-// and they may be the last copy. Only a View with a [ViewOptions.Guard] detects this.
+// and may be the last copy of the ledger. Only a View with a [ViewOptions.Guard] detects this.
 func (v *View) Gone() bool { return v.gone.Load() }
 
 // TopicID returns the id of the ledger topic, for a View with a [ViewOptions.Guard]. The id is zero before the first Metadata response, and
 // on brokers without topic ids. TopicID takes no lock.
 func (v *View) TopicID() ID { return *cmp.Or(v.topicID.Load(), &ID{}) }
 
-// errGone is retriable, because a broker that has just started may report that no topics exist.
+// errGone means that the ledger topic is missing or has been replaced. The error is retriable, because a broker that has just started may
+// report that no topics exist.
 var errGone = fmt.Errorf("the ledger's topic was deleted: %w", kerr.UnknownTopicOrPartition)
 
-// observeTopic uses the topic id from a Metadata response to decide whether the ledger topic is gone. id is nil if the topic is missing, or
-// if a topic with the ledger's other name has replaced it.
+// observeTopic uses the topic id from a Metadata response to decide whether the ledger topic is gone. id is nil if the topic is missing. id
+// is also nil, with replaced set, if the cluster's ledger now has the other of its two possible names.
 func (v *View) observeTopic(id *ID, replaced bool) {
 	if v.opts.Guard == nil {
 		return

@@ -24,8 +24,8 @@ const (
 	Topic = "__lockstep_ledger"
 	// FormerTopic is the name that earlier releases gave the ledger. KIP-1279 uses this name for an internal topic of Kafka.
 	FormerTopic = "__mirror_state"
-	// FailoversTopic keeps a second copy of the facts about each failover that otherwise only the ledger has. They are needed if the ledger
-	// is lost (H3).
+	// FailoversTopic is the topic that keeps a second copy of the ledger's facts about each failover. Lockstep needs these facts if the
+	// ledger is lost (H3).
 	FailoversTopic = "__lockstep_stops"
 )
 
@@ -67,8 +67,8 @@ func fetchMetadata(ctx context.Context, cl *kgo.Client, names ...string) (*ask.S
 	return ask.MetadataQuery{Topics: names, WaitForBrokers: true}.Send(ctx, cl)
 }
 
-// Locate returns the name of a cluster's ledger, or "" if the cluster has none. If a ledger might exist that the user is not authorised to
-// describe, Locate returns an error instead of "" (M5).
+// Locate returns the name of a cluster's ledger, or "" if the cluster has none. If the user is not authorised to describe a topic that
+// could be the ledger, Locate returns an error instead of "" (M5).
 func Locate(ctx context.Context, cl *kgo.Client) (string, error) {
 	md, err := fetchMetadata(ctx, cl, Names()...)
 	if err != nil {
@@ -88,8 +88,8 @@ func chooseName(ctx context.Context, adm *kadm.Client, former, own topicStatus) 
 			return "", s.err
 		}
 	}
-	// A topic with a wrong number of partitions still counts as the ledger here, and is refused later. The exception is one partition,
-	// which marks the placeholder that a move leaves.
+	// A topic with the former name counts as the ledger even with a wrong number of partitions, and is then refused later. The exception is
+	// a topic with one partition, which is the placeholder that a move of the ledger leaves behind.
 	formerly := former.err == nil && !former.internal && former.partitions != 1
 	switch {
 	case formerly && own.err == nil && former.partitions == Partitions:
@@ -108,7 +108,7 @@ func chooseName(ctx context.Context, adm *kadm.Client, former, own topicStatus) 
 	case former.denied():
 		return "", fmt.Errorf("topic %s: %w", FormerTopic, former.err)
 	}
-	// The cluster has no ledger. A user who is authorised only for the former name gets here too, if no topic has that name.
+	// The cluster has no ledger. This is also the result if no topic has the former name, and the user is authorised only for that name.
 	return "", nil
 }
 
@@ -149,7 +149,7 @@ func (v *View) waitForName(ctx context.Context) (string, error) {
 	}
 }
 
-// Moved reports whether the ledger topic is gone ([View.Gone]) because the ledger was moved to its other name.
+// Moved reports whether the ledger topic is gone ([View.Gone]) because the ledger was moved to the other of its two possible names.
 func (v *View) Moved() bool { return v.Gone() && v.twoLedgers.Load() }
 
 // checkUsable returns an error while the ledger topic must not be read or written, because it is gone or because the cluster has two
@@ -164,7 +164,8 @@ func (v *View) checkUsable() error {
 	return nil
 }
 
-// errTwoLedgers is retriable, because a move of the ledger can be aborted.
+// errTwoLedgers means that the topics with the current and the former name both contain a ledger, as happens while the ledger is moved. The
+// error is retriable, because the move can be aborted.
 var errTwoLedgers = fmt.Errorf("%s: %w", twoLedgers, kerr.LeaderNotAvailable)
 
 // lookupsAfterDenial is how many Metadata requests omit a topic name after the user was not authorised to describe it. Brokers log each

@@ -33,9 +33,9 @@ type ViewOptions struct {
 	// confirmed as up to date at this interval, so FetchWait must be well below Lease.
 	FetchWait time.Duration
 	// Guard is set if clients are served from the View. It runs in its own goroutine, and checks that an empty ledger is not the
-	// replacement of a lost ledger. The View becomes ready only after Guard has called vouch. A View with a Guard never goes on to read a
-	// recreated topic of the same name ([View.Gone]).
-	Guard func(ctx context.Context, vouch func())
+	// replacement of a lost ledger. The View becomes ready only after Guard has called its argument vouch. If the ledger topic is deleted
+	// and created again, a View with a Guard never reads the new topic ([View.Gone]).
+	Guard func(ctx context.Context, markChecked func())
 }
 
 // View is this instance's in-memory copy of the ledger, from which the mirror and the proxy read the shared state. Run keeps the copy up to
@@ -51,7 +51,8 @@ type View struct {
 	freshAt        atomic.Pointer[time.Time] // every ledger partition was read to its end at or after this time
 	resumedAt      atomic.Pointer[time.Time] // when reading last resumed after a long interruption, or nil
 	serveUntil     atomic.Pointer[time.Time] // the time from which Fresh returns false, or nil for no limit
-	// syncedAt is when Sync last requested end offsets that have since been reached. Unlike freshAt, it doesn't renew the lease.
+	// syncedAt is the time of Sync's last successful request for end offsets. The ledger has been read up to those offsets. Unlike freshAt,
+	// syncedAt has no effect on [View.Fresh].
 	syncedAt   atomic.Pointer[time.Time]
 	syncWanted chan struct{} // signalled while a Sync is waiting
 	ready      chan struct{} // closed after the first full read
@@ -71,8 +72,8 @@ type View struct {
 	configs    map[string]*TopicConfigs
 	acls       map[string]*ACLs
 	unreadable map[string]error // the errors of unreadable entries that belong to no mirrored partition
-	// everUnreadable is set once unreadable has had an entry. Until then, UnreadableEntries needs no lock, which matters when a thousand
-	// partitions fail over at once.
+	// everUnreadable is set once the map unreadable has had an entry. Until then, UnreadableEntries needs no lock, which matters when a
+	// thousand partitions fail over at once.
 	everUnreadable atomic.Bool
 	feeds          map[*ChangeFeed]bool
 	switches       switchCache
@@ -121,10 +122,10 @@ func NewView(o ViewOptions) *View {
 // error.
 func Follow(ctx context.Context, o ViewOptions) (v *View, end func(), err error) {
 	v = NewView(o)
-	life, stop := context.WithCancel(context.WithoutCancel(ctx))
+	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	ctx, fail := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() { fail(v.Run(life)) }) // If the topic is not a valid ledger, Run fails, which also ends the wait.
+	wg.Go(func() { fail(v.Run(runCtx)) }) // If the topic is not a valid ledger, Run fails, which also ends the wait.
 	err = v.WaitReady(ctx)
 	if errors.As(err, new(*TopicError)) {
 		err = context.Cause(ctx)
@@ -163,9 +164,9 @@ func (v *View) Ready() bool {
 	}
 }
 
-// Fresh reports whether the whole ledger was read to its end within the lease. While Fresh is false, no client may be served from this copy
-// of the ledger (H10). After the clock is set back, Fresh is false until the next full read. Time during which the machine slept counts
-// against the lease.
+// Fresh reports whether the whole ledger was last read to its end less than [ViewOptions.Lease] ago. While Fresh is false, no client may be
+// served from this copy of the ledger (H10). After the clock is set back, Fresh is false until the next full read. Time during which the
+// machine slept counts as elapsed.
 func (v *View) Fresh() bool {
 	at := v.freshAt.Load()
 	if at == nil {
@@ -186,8 +187,8 @@ func (v *View) Fresh() bool {
 // this instance has stored in its ledger entry as [Instance.ServesUntil].
 func (v *View) ServeUntil(t time.Time) { v.serveUntil.Store(&t) }
 
-// FreshAt returns when this instance last reached the ledger's end, or zero if it never has. The lease counts from that time. Use FreshAt
-// only for messages to people. To wait for the ledger, use [View.Sync].
+// FreshAt returns when this instance last reached the ledger's end, or zero if it never has. [ViewOptions.Lease] counts from that time. Use
+// FreshAt only for messages to people. To wait for the ledger, use [View.Sync].
 func (v *View) FreshAt() time.Time {
 	if at := v.freshAt.Load(); at != nil {
 		return *at
@@ -364,7 +365,7 @@ type decodedEntry struct {
 	offset int64
 }
 
-// readEntry decodes a record of the ledger topic. It returns an error if Lockstep would never write that key to that ledger partition. If
+// readEntry decodes a record of the ledger topic. It returns an error if Lockstep would never write the record's key to ledgerPartition. If
 // only the value is unreadable, it sets c.err instead.
 func readEntry(ledgerPartition int32, key, value []byte, offset int64) (c decodedEntry, err error) {
 	k, err := ParseKey(key)
@@ -387,7 +388,7 @@ func (v *View) apply(changes []decodedEntry) {
 	if len(changes) == 0 {
 		return
 	}
-	var fresh []*partitionSlot
+	var newSlots []*partitionSlot
 	added := map[string]*partitionSlot{}
 	touched := map[*partitionSlot]bool{} // true if more than the checkpoint changed
 	for _, c := range changes {
@@ -406,7 +407,7 @@ func (v *View) apply(changes []decodedEntry) {
 			}
 			sl = &partitionSlot{topic: c.key.Topic, partition: c.key.Partition, ledgerPartition: c.key.LedgerPartition(), local: newLocalState()}
 			added[name] = sl
-			fresh = append(fresh, sl)
+			newSlots = append(newSlots, sl)
 		}
 		if c.err != nil && !errors.As(c.err, new(*LostError)) {
 			// A lost state is not logged here, because the code that detects the loss logs the affected topics once.
@@ -437,7 +438,7 @@ func (v *View) apply(changes []decodedEntry) {
 		}
 		touched[sl] = touched[sl] || c.key.Kind != KindCheckpoint
 	}
-	v.publish(fresh, touched)
+	v.publish(newSlots, touched)
 }
 
 // publish makes new snapshots of the changed partitions visible to readers. It updates the partitions before the set of topics, so that a
@@ -451,11 +452,11 @@ func (v *View) publish(add []*partitionSlot, touched map[*partitionSlot]bool) {
 	for _, sl := range add {
 		v.index.add(sl)
 	}
-	renamed := false
+	topicsChanged := false
 	for sl, was := range before {
-		renamed = v.index.update(sl, was, sl.cur.Load()) || renamed
+		topicsChanged = v.index.update(sl, was, sl.cur.Load()) || topicsChanged
 	}
-	if renamed {
+	if topicsChanged {
 		v.version.Add(1)
 	}
 	for f := range v.feeds {

@@ -43,8 +43,8 @@ func (f *ChangeFeed) Take(with func(topic string, partition int32, p *Partition)
 
 // add queues the partitions whose snapshots have just changed, unless only their checkpoints changed. The caller holds View.mu.
 func (f *ChangeFeed) add(touched map[*partitionSlot]bool) {
-	for sl, counts := range touched {
-		if counts {
+	for sl, notOnlyCheckpoint := range touched {
+		if notOnlyCheckpoint {
 			f.changed[sl] = true
 		}
 	}

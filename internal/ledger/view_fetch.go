@@ -39,8 +39,8 @@ type fetchState struct {
 	ackRequiredOffset int64 // the offset of the newest entry that every instance must acknowledge, or -1
 	endAt             time.Time
 
-	// loading collects the entries until the ledger partition has first been read to its end, and is nil after that. So readers never see a
-	// half-read ledger partition.
+	// loading collects the entries until the ledger partition has first been read to its end, and is nil after that. The entries are
+	// published only then, so that readers never see a half-read ledger partition.
 	loading map[string]decodedEntry
 	// reload is set if the ledger partition is being read again because it has lost writes. Entries that don't reappear are lost.
 	reload bool
@@ -270,7 +270,8 @@ func (r *reader) buildFetch(broker int32, noWait bool) (*kmsg.FetchRequest, int)
 		p.Partition = int32(i)
 		p.FetchOffset = st.position
 		p.CurrentLeaderEpoch = -1
-		p.LastFetchedEpoch = st.epoch // With this epoch, the broker reports a diverging epoch if the log has lost its end.
+		// Given this epoch, the broker reports a divergence if its log has lost records that were already read.
+		p.LastFetchedEpoch = st.epoch
 		p.LogStartOffset = -1
 		p.PartitionMaxBytes = fetchPartitionBytes
 		t.Partitions = append(t.Partitions, p)
@@ -282,13 +283,13 @@ func (r *reader) buildFetch(broker int32, noWait bool) (*kmsg.FetchRequest, int)
 // fetch sends one Fetch request and applies the response. It returns the first error of the request or of a partition. moved reports
 // whether any ledger partition was read further or finished its first read.
 func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest) (moved bool, _ error) {
-	asked := make(map[int32]int64, Partitions)
+	requested := make(map[int32]int64, Partitions)
 	for _, p := range req.Topics[0].Partitions {
-		asked[p.Partition] = p.FetchOffset
+		requested[p.Partition] = p.FetchOffset
 	}
-	// The lease counts from before the request was sent, because the data in the response may be that old.
+	// The copy counts as up to date only as of the time before the request, because the data in the response may be that old.
 	sent := time.Now()
-	// The request times out well within the lease if the broker hangs.
+	// If the broker hangs, the request times out well before the copy of the ledger counts as outdated (Lease).
 	ctx, cancel := transit.WithTimeoutCause(transit.Observe(ctx, r.v.reading.Moved),
 		r.v.opts.FetchWait+max(r.v.opts.Lease/4, time.Second), errHangs)
 	defer cancel()
@@ -308,19 +309,19 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 	}
 	var first error
 	var all []*fetchedRange
-	some := false
+	hasRecords := false
 	for ti := range resp.Topics {
 		if resp.Topics[ti].Topic != r.v.name {
 			continue
 		}
 		for pi := range resp.Topics[ti].Partitions {
 			rp := &resp.Topics[ti].Partitions[pi]
-			off, ok := asked[rp.Partition]
+			off, ok := requested[rp.Partition]
 			if !ok {
 				continue
 			}
-			delete(asked, rp.Partition)
-			some = some || len(rp.RecordBatches) > 0
+			delete(requested, rp.Partition)
+			hasRecords = hasRecords || len(rp.RecordBatches) > 0
 			s, err := r.decode(ctx, broker, rp, off)
 			if err != nil && first == nil {
 				first = fmt.Errorf("ledger partition %d: %w", rp.Partition, err)
@@ -331,9 +332,9 @@ func (r *reader) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest
 		}
 	}
 	moved = r.v.applyFetch(broker, all, sent)
-	if len(asked) > 0 && !some && first == nil {
+	if len(requested) > 0 && !hasRecords && first == nil {
 		// A response with records may omit partitions because it was full. An empty response must list them all.
-		return moved, fmt.Errorf("%w: %d of %d partitions are not in it", errBadResponse, len(asked), len(req.Topics[0].Partitions))
+		return moved, fmt.Errorf("%w: %d of %d partitions are not in it", errBadResponse, len(requested), len(req.Topics[0].Partitions))
 	}
 	return moved, first
 }
@@ -393,14 +394,15 @@ func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchRespons
 	return s, nil
 }
 
-// applyFetch applies all partitions of a Fetch response while holding v.mu once. If the lock were taken for each partition, each partition
-// would wait behind all goroutines that the previous partition had woken. moved reports whether any ledger partition was read further or
-// finished its first read.
+// applyFetch applies all partitions of a Fetch response without releasing v.mu in between. Applying a partition wakes goroutines that need
+// the lock too, and the next partition would otherwise wait behind all of them. moved reports whether any ledger partition was read further
+// or finished its first read.
 func (v *View) applyFetch(broker int32, all []*fetchedRange, sent time.Time) (moved bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range all {
-		if st := &v.parts[s.partition]; st.position == s.from && st.leader == broker { // otherwise the response is stale
+		if st := &v.parts[s.partition]; st.position == s.from && st.leader == broker {
+			// If the position or the leader has changed since the request, the response is stale.
 			moved = v.applyRange(s, sent) || moved
 		}
 	}
@@ -462,9 +464,9 @@ func (v *View) finishLoading(p int32) {
 	v.apply(changes)
 }
 
-// reconcileReload handles the entries that were not found when ledger partition p was read again. It marks a missing partition state as
-// lost, and drops other missing entries. A partition state that reappears with the same state epoch is treated as unchanged. The caller
-// holds v.mu.
+// reconcileReload handles the entries that were not found when ledger partition p was read again after losing records. It marks a missing
+// [PartitionState] as lost, and drops other missing entries. A PartitionState that reappears with the same StateEpoch is treated as
+// unchanged. The caller holds v.mu.
 func (v *View) reconcileReload(p int32, found map[string]decodedEntry) {
 	touched := map[*partitionSlot]bool{}
 	v.index.each(func(sl *partitionSlot) {
@@ -478,10 +480,10 @@ func (v *View) reconcileReload(p int32, found map[string]decodedEntry) {
 			sl.setCommand(nil, nil)
 		}
 		c, ok := found[PartitionKey(sl.topic, sl.partition)]
-		switch rec, _ := c.val.(*PartitionState); {
+		switch state, _ := c.val.(*PartitionState); {
 		case !ok:
 			sl.setLost()
-		case rec != nil && rec.StateEpoch == sl.highestStateEpoch:
+		case state != nil && state.StateEpoch == sl.highestStateEpoch:
 			sl.highestStateEpoch-- // lets setState accept the same state again
 		}
 		touched[sl] = true

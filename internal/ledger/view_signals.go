@@ -16,8 +16,8 @@ func (v *View) NotifyTopicsChanged() { ctxsync.Wake(v.index.topicsChanged) }
 // TopicsChanged returns a channel that becomes ready after [View.NotifyTopicsChanged]. The channel is meant for a single receiver.
 func (v *View) TopicsChanged() <-chan struct{} { return v.index.topicsChanged }
 
-// MarkAwaited remembers that a client of this instance is waiting for a partition that a decided switch has yet to fail over. It doesn't
-// block.
+// MarkAwaited remembers that a client of this instance is waiting for a partition's failover, which a switch has decided but not yet
+// carried out. It doesn't block.
 func (v *View) MarkAwaited(p *Partition) {
 	if p.Command.CatchUp {
 		v.index.awaited.Store(partkey.Of(p.Topic, p.Partition), nil)
@@ -45,8 +45,8 @@ func (v *View) EachNote(yield func(*Note) bool) {
 	v.notes.Range(func(_, n any) bool { return yield(n.(*Note)) })
 }
 
-// subjectNotes holds all general-purpose ledger entries ([Note]) of one subject in memory, by id. It lets loops list a subject's notes
-// often without scanning all notes, of which some subjects have one for each partition.
+// subjectNotes is an in-memory index of all general-purpose ledger entries ([Note]) of one kind, by id. With the index, frequent loops can
+// list the entries of one kind without scanning all entries. That matters because some kinds have an entry for each partition.
 type subjectNotes struct {
 	sync.Map
 	n int // the number of notes; guarded by View.mu

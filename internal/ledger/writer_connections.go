@@ -53,8 +53,9 @@ type brokerPool struct {
 	free       chan struct{} // has a token for each idle connection
 	loginSlots chan struct{} // has a token for each new connection that is logging in
 
-	// connPools.mu guards these fields. The connection that was released last is reused first. So a retry uses the client that has just
-	// failed, which has replaced its broken connection. And clients that are not needed stay idle, and close their connections.
+	// connPools.mu guards these fields. The client that was released last is reused first, for two reasons. A retry then uses the client
+	// that has just failed, which has replaced its broken connection by now. And surplus clients stay idle, so they close their
+	// connections.
 	all, idle []*kgo.Client
 }
 
@@ -71,11 +72,11 @@ func (l *connPools) poolFor(host string, port int32) *brokerPool {
 }
 
 // keepOnly closes the idle connections to addresses that the cluster no longer has.
-func (l *connPools) keepOnly(live kadm.BrokerDetails) {
+func (l *connPools) keepOnly(current kadm.BrokerDetails) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	gone := maps.Clone(l.brokers)
-	for _, b := range live {
+	for _, b := range current {
 		delete(gone, address(b.Host, b.Port))
 	}
 	for _, b := range gone {

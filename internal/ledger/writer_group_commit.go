@@ -74,10 +74,10 @@ func (c *commitQueue) takeJoining(in []*pendingWrite) []*pendingWrite {
 
 func (c *commitQueue) take(in []*pendingWrite) (group []*pendingWrite) {
 	var (
-		left []*pendingWrite
-		size int
-		full bool
-		seen = map[string]bool{}
+		stillWaiting []*pendingWrite
+		size         int
+		full         bool
+		seen         = map[string]bool{}
 	)
 	for _, x := range in {
 		size += x.size()
@@ -89,7 +89,7 @@ func (c *commitQueue) take(in []*pendingWrite) (group []*pendingWrite) {
 		fits := size == 0 || size+x.size() <= maxTxnBytes
 		full = full || !fits // later writes must not overtake a write that doesn't fit
 		if full || slices.ContainsFunc(x.entries, func(e entry) bool { return seen[e.key] }) {
-			left = append(left, x)
+			stillWaiting = append(stillWaiting, x)
 		} else {
 			group = append(group, x)
 			size += x.size()
@@ -98,7 +98,7 @@ func (c *commitQueue) take(in []*pendingWrite) (group []*pendingWrite) {
 			seen[e.key] = true
 		}
 	}
-	c.waiting = left
+	c.waiting = stillWaiting
 	return group
 }
 
@@ -195,7 +195,8 @@ func (w *Writer) commitGroup(n int32, p *producer, group []*pendingWrite) {
 	if err != nil {
 		err = fmt.Errorf("partition %d: begin: %w", n, err)
 	} else {
-		// When partitions fail over or fail back together, their writes arrive just after the first write. Let them join this transaction.
+		// When many partitions fail over or fail back together, their writes arrive just after the first one. Let those writes join this
+		// transaction.
 		in = append(in, p.admit(n, p.queue.takeJoining(in))...)
 		err = runWithSharedContext(inTime, in, func(ctx context.Context) (err error) {
 			end, err = w.produceAndCommit(ctx, n, p, in)
@@ -253,7 +254,7 @@ func (w *Writer) produceAndCommit(ctx context.Context, n int32, p *producer, in 
 }
 
 func (w *Writer) readBack(ctx context.Context, n int32, end int64) error {
-	// If the commit marker never arrives, the write must fail, so that the caller calls Renew.
+	// If the commit marker never arrives, the write must time out, so that the caller acquires the ledger partition again with Renew.
 	ctx, cancel := transit.WithTimeout(ctx, TransactionTimeout)
 	defer cancel()
 	if err := w.view.WaitFor(ctx, n, end); err != nil {

@@ -127,7 +127,7 @@ func (w *Writer) abort(ctx context.Context, n int32, p *producer) error {
 		req.ProducerEpoch = p.epoch
 		return w.requestCoordinator(ctx, n, req, func(r kmsg.Response) error {
 			if err := kerr.ErrorForCode(r.(*kmsg.EndTxnResponse).ErrorCode); !errors.Is(err, kerr.InvalidTxnState) {
-				// INVALID_TXN_STATE means that no transaction is open.
+				// Return every result except INVALID_TXN_STATE, which only means that no transaction is open.
 				return err
 			}
 			return nil
@@ -157,7 +157,7 @@ func (w *Writer) requestCoordinator(ctx context.Context, n int32, req kmsg.Reque
 		err = errorOf(resp)
 	}
 	if err != nil && !errors.Is(err, kerr.ConcurrentTransactions) {
-		// Only the current coordinator returns this error, so it need not be looked up again.
+		// Look the coordinator up again after any error except CONCURRENT_TRANSACTIONS, which only the current coordinator returns.
 		w.forgetCoordinator(n)
 	}
 	return err
@@ -263,18 +263,18 @@ func (w *Writer) produceOnce(ctx context.Context, n int32, b batch) (int64, erro
 	if err != nil {
 		return 0, err
 	}
-	a, ok := responses[n]
+	resp, ok := responses[n]
 	if !ok {
 		return 0, errBadResponse
 	}
-	if err := kerr.ErrorForCode(a.ErrorCode); err != nil {
+	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
 		w.forgetLeader(n)
-		if a.ErrorMessage != nil {
-			return 0, fmt.Errorf("%w: %s", err, *a.ErrorMessage)
+		if resp.ErrorMessage != nil {
+			return 0, fmt.Errorf("%w: %s", err, *resp.ErrorMessage)
 		}
 		return 0, err
 	}
-	return a.BaseOffset, nil
+	return resp.BaseOffset, nil
 }
 
 // sendProduce sends one Produce request to the leader of ledger partition n. batches has one batch for each ledger partition to write, and
@@ -407,16 +407,16 @@ func encodeBatch(pid int64, epoch int16, seq int32, txn bool, es []entry) []byte
 	if txn {
 		rb.Attributes = 1 << 4
 	}
-	var trial []byte
+	var scratch []byte
 	for i, e := range es {
 		rec := kmsg.NewRecord()
 		rec.OffsetDelta = int32(i)
 		rec.Key = []byte(e.key)
 		rec.Value = e.value
-		// The length field is a varint that counts the bytes after it. It takes one byte while it is 0, so a trial
-		// encoding gives its value.
-		trial = rec.AppendTo(trial[:0])
-		rec.Length = int32(len(trial) - 1)
+		// A record's length field is a varint that counts the bytes after it. The field takes one byte while it is 0. So encode the record
+		// with length 0 first, and subtract that byte.
+		scratch = rec.AppendTo(scratch[:0])
+		rec.Length = int32(len(scratch) - 1)
 		rb.Records = rec.AppendTo(rb.Records)
 	}
 	// The header has 49 bytes from partitionLeaderEpoch to the number of records.

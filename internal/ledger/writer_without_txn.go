@@ -7,8 +7,9 @@ import (
 	"sync"
 )
 
-// Commands and notes need no transaction, so one Produce request can carry them for many ledger partitions. A broker then replicates them
-// in one round instead of fifty. This matters because, during a switch, clients wait for several such writes in a row.
+// Commands and general-purpose entries (notes) need no transaction, so one Produce request can carry them for many partitions of the ledger
+// topic. A broker then replicates them in one round instead of fifty. This matters because, during a switch, clients wait for several such
+// writes in a row.
 
 // maxProduceBytes limits the size of a Produce request for several ledger partitions.
 const maxProduceBytes = 8 * maxTxnBytes
@@ -52,8 +53,6 @@ func (w *Writer) writeAllWithoutTxn(ctx context.Context, by *entriesByPartition)
 
 // groupByLeader groups the ledger partitions that have entries, with one group for each Produce request. A partition gets a group of its
 // own if its leader is unknown, or if its entries need more than one batch.
-// +Writer.byLeader/request request tracks a Produce request that is being assembled for one broker: its index in groups, and its size so
-// far.
 func (w *Writer) groupByLeader(by *entriesByPartition) (groups [][]int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -8,11 +8,12 @@ import (
 	"strings"
 )
 
-// Command is a command line that Lockstep suggests to an operator. The program, its verb and each argument are one unquoted element each.
+// Command is a command line that Lockstep suggests to an operator. It is a list of unquoted words: the program, its verb and the arguments.
 // In JSON, a Command is a single string that is quoted for a shell.
 type Command []string
 
-// Tool returns a command of any program. words is fixed text from Lockstep's code, and is split at spaces. Each of args stays one word.
+// Tool returns a command line for any program. The argument words is fixed text from Lockstep's code, and is split at spaces. Each element
+// of args stays one word.
 func Tool(words string, args ...string) Command { return append(strings.Fields(words), args...) }
 
 // Run returns a command of Lockstep, as in Run("late list --topic", topic).

@@ -32,8 +32,8 @@ type Problem struct {
 	Command Command  `json:"command,omitempty"` // carries out the remedy, or shows details
 	Count   int      `json:"count,omitempty"`
 	Where   []string `json:"where,omitempty"` // the first few of the affected partitions or topics
-	// Unknown is set in a warning about something that Lockstep could not find out, and that could stop clients. The value is a few words
-	// that complete the sentence "it is not known". A positive result mentions these words in its first line.
+	// Unknown is set in a warning about a condition that Lockstep could not check, and that could stop clients. The value is a few words
+	// that complete the sentence "it is not known". Even a result that says "ready" shows these words in its first line.
 	Unknown string `json:"-"`
 	// Named lists the commands that appear in the problem's sentences. The list is not stored in the ledger. Responses of the admin API
 	// have it under "commands".
@@ -50,8 +50,8 @@ func (p *Problem) Suggested() Commands {
 	return all
 }
 
-// ToDo returns the remedy and its command, worded as the end of a sentence. The result also lists the commands that appear in the cause,
-// because callers always print the cause first.
+// ToDo returns the remedy and its command, worded as the end of a sentence. The result's list of commands also has the commands in p.Cause,
+// because callers always print the cause before the remedy.
 func (p *Problem) ToDo() Text {
 	s := strings.TrimRight(p.Remedy, ".:")
 	if s != "" && s != p.Remedy {

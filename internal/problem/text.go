@@ -13,7 +13,8 @@ type Text struct {
 	Commands Commands
 }
 
-// String returns the sentence without the list of commands. A caller that has only this string can't adapt the commands to a reader.
+// String returns the sentence without the list of commands. A caller that has only this string can't rewrite the commands, for example to
+// add flags.
 func (t Text) String() string { return t.Words }
 
 // Say formats a sentence. A [Command] argument is printed between backticks. The result lists the commands of every argument that is a
@@ -37,7 +38,8 @@ func (cs *Commands) Add(more ...Command) {
 	for _, c := range more {
 		known := slices.ContainsFunc(*cs, func(have Command) bool { return slices.Equal(have, c) })
 		if c != nil && !known {
-			*cs = append(slices.Clip(*cs), c) // Clip, because copies of a problem share the array
+			// Clip makes append allocate a new array, because copies of a problem share the old array.
+			*cs = append(slices.Clip(*cs), c)
 		}
 	}
 }
@@ -73,7 +75,7 @@ func (cs *Commands) collectArgs(args []any) []any {
 	return args
 }
 
-// In returns the commands of cs that appear in the sentence words.
+// In returns the commands of cs that appear in the given sentence.
 func (cs Commands) In(words string) (named Commands) {
 	if !strings.Contains(words, "`") { // most sentences contain no command
 		return nil

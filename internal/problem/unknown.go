@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Unknowns returns the values of the problems' Unknown fields that are not empty.
+// Unknowns collects the Unknown field of each problem, and skips empty values.
 func Unknowns(found []Problem) (unknowns []string) {
 	for _, p := range found {
 		if p.Unknown != "" {
@@ -30,8 +30,8 @@ func NotKnown(unknowns []string) string {
 	return "it is not known " + strings.Join(Distinct(unknowns), ", nor ")
 }
 
-// UnknownsSuffix returns ", but it is not known …", or "" if unknowns is empty. Callers append the suffix to the first line of a positive
-// result, because an operator may read only that line.
+// UnknownsSuffix returns ", but it is not known …", or "" if unknowns is empty. Callers append the suffix to the first line of a result
+// that says "ready", because an operator may read only that line.
 func UnknownsSuffix(unknowns []string) string {
 	if len(unknowns) == 0 {
 		return ""

@@ -12,7 +12,8 @@ type Wording struct {
 	Prose   func(string) string // Prose may be nil. Text between backticks or quotes is not passed to Prose.
 }
 
-// Text applies w to the sentence words and to the given commands within it. No other part of the sentence is treated as a command.
+// Text applies w to a sentence, and to the given commands where they appear in the sentence. No other part of the sentence is treated as a
+// command.
 func (w Wording) Text(words string, commands ...Command) string {
 	for i, c := range commands {
 		around := strings.Split(words, c.backticked())
@@ -41,7 +42,8 @@ func (w Wording) rewordPart(part string) string {
 	return w.Prose(part)
 }
 
-// Commands applies w to each command. Call it for the commands of any sentence that w has rewritten.
+// Commands applies w to each command. When w rewrites a sentence, the sentence's list of commands must be rewritten too, so that the two
+// still match.
 func (w Wording) Commands(commands Commands) (worded Commands) {
 	for _, c := range commands {
 		worded.Add(w.Command(c))

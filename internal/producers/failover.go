@@ -15,13 +15,15 @@ const Retention = 24 * time.Hour
 // each producer's last batches, by which the proxy recognises a retry of a batch that is already mirrored. Readers share it and must not
 // change it.
 type FailoverState struct {
-	At         time.Time  `json:"at"`
-	Cluster    ClusterTag `json:"home"`
-	Lineage    string     `json:"lineage"`
-	Generation int16      `json:"generation"` // the number of the last span (range of the log) that was mirrored
-	End        int64      `json:"end"`        // the first source offset that was not mirrored
-	// Returned lists, in sorted order, the producer ids that this cluster issued and that later wrote to the source. This cluster's broker
-	// may still expect the sequence numbers that those producers had before they left.
+	At      time.Time  `json:"at"`
+	Cluster ClusterTag `json:"home"`
+	Lineage string     `json:"lineage"`
+	// Generation is the latest number that the partition had given to a span (range of the log) at the failover. The ids of moved producers
+	// are derived from it.
+	Generation int16 `json:"generation"`
+	End        int64 `json:"end"` // the first source offset that was not mirrored
+	// Returned lists, in sorted order, the ids of the producers that got their id from this cluster and later wrote to the source. This
+	// cluster's broker may still expect the sequence numbers that those producers had before they left.
 	Returned []int64 `json:"returned,omitempty"`
 	// Producers may include batches at or above End, which were not mirrored. The set is removed after [Retention]. The other fields are
 	// kept, because the results of IDFor must never change.
@@ -47,15 +49,16 @@ func (s *FailoverState) IDFor(id int64) int64 {
 	return s.MovedID(id)
 }
 
-// MovedID replaces IDFor after a switch, when every producer is known to come from the other cluster. IDFor would miss some of them,
-// because Returned lacks the producers that didn't write to this partition while they were on the other cluster.
+// MovedID is used instead of IDFor after a switch, when every producer is known to come from the other cluster. It always returns a
+// producer id that the broker has never seen. IDFor would leave some ids unchanged, because Returned lists only the producers that wrote to
+// this partition on the other cluster.
 func (s *FailoverState) MovedID(id int64) int64 { return movedID(id, s.Generation) }
 
 // MirroredOffset returns the offset of a client's batch if the source has already written the batch and the batch was mirrored (W3).
 //
-// The batch's timestamp must match too, besides the fields that a broker compares. The reason is that a FailoverState, unlike a broker's
-// producer state, is never updated. Without the timestamp, a new batch could be dropped as a duplicate after the sequence number has
-// wrapped around, or if another cluster's producer has the same id.
+// Besides the fields that a broker compares, the batch's timestamp must match. The reason is that a FailoverState, unlike a broker's
+// producer state, is never updated. Without the timestamp, a new batch could be dropped as a duplicate. That could happen after the
+// sequence number has wrapped around, or if another cluster's producer has the same id.
 func (s *FailoverState) MirroredOffset(b protocol.Batch) (offset int64, ok bool) {
 	p := s.Producers[clientID(b.ProducerID())]
 	switch {

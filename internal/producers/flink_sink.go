@@ -9,7 +9,8 @@ import (
 // Such a sink needs special treatment in a switch, because it can't repeat a transaction. It uses one id for each transaction, and commits
 // the transactions of all subtasks when a Flink checkpoint is complete.
 //
-// Any producer may have an id of this format. So the format may only be used to let a transaction begin, or to make a refusal final.
+// A producer that is not Flink's may have an id of this format too. So Lockstep may rely on the format only to let a transaction begin, or
+// to make the refusal of a request final.
 type FlinkID struct {
 	Prefix  string
 	Subtask uint64
@@ -33,14 +34,14 @@ func ParseFlinkID(id string) (s FlinkID, ok bool) {
 }
 
 // Dependency says whether an open transaction of a Flink job can end only after a certain new transaction has begun. Before a switch,
-// fronts make new transactions wait while the open ones end, so such a new transaction must be let through.
+// fronts make new transactions wait while the open ones end. A new transaction on which an open one depends must be exempt from that wait.
 type Dependency uint8
 
 // These values say whether an open transaction needs the new transaction.
 const (
 	Unneeded Dependency = iota
-	// Likely means that the new transaction is probably needed. That becomes certain if the result persists, because all subtasks commit
-	// within a moment.
+	// Likely means that an open transaction probably needs the new transaction. If repeated checks keep giving this result, the need is
+	// certain, because all subtasks commit at almost the same time.
 	Likely
 	Needed
 )

@@ -46,16 +46,17 @@ func (h *Holder) isCurrent(t Txn) bool {
 // Handover holds the state of one transactional id at the coordinators of both clusters, at the time of a switch. The proxy uses it to
 // decide whether a producer with that id has moved from the old cluster, is a zombie, or needs no help (W5).
 //
-// The new cluster's coordinator can't decide that. If the clients have used the new cluster before, the coordinator mistakes its old state
-// of the id for a successor's. And because both clusters count producer ids from 0, it may accept a moved producer's id and epoch as its
-// own, and commit the second half of a transaction.
+// The new cluster's coordinator can't decide that. If the clients have used the new cluster before, the coordinator still has an old entry
+// for the id, and may wrongly fence the moved producer. Also, both clusters count producer ids from 0. So the coordinator may accept a
+// moved producer's id and epoch as its own, and commit only the second half of a transaction.
 type Handover struct {
 	Local, Remote *Holder // Local is from the cluster that the clients moved to, and Remote is from the cluster that they left.
 	RemoteUnknown bool    // the cluster that the clients left did not respond
 }
 
-// Treatment says how the proxy handles a transactional producer after a switch: it passes the request on, makes the producer abort and get
-// a new producer id, or fences it as a zombie. It applies until some producer has used the transactional id on the new cluster.
+// Treatment is the proxy's decision on how to handle a transactional producer after a switch. The proxy passes the request on, makes the
+// producer abort and get a new producer id, or fences it as a zombie. The decision applies until some producer has used the transactional
+// id on the new cluster.
 type Treatment uint8
 
 // These are the possible treatments of a producer.
@@ -103,7 +104,8 @@ func (o Handover) UsedSinceSwitch(now *Holder) bool {
 	return now.Epoch != was.Epoch && (!was.Open() || !now.aborted())
 }
 
-// ticketCachePrincipal returns the coordinator's entry, Remote or Local, that describes a moved producer.
+// holderOf returns the Holder that describes a moved producer: Remote if the producer is the current holder on the old cluster, and
+// otherwise Local.
 func (o Handover) holderOf(t Txn) *Holder {
 	if o.Remote.isCurrent(t) {
 		return o.Remote

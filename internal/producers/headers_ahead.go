@@ -7,14 +7,14 @@ import (
 
 // A mirrored batch no longer contains its producer id. So if the instance that mirrors a partition dies, the producer ids and sequence
 // numbers of its last batches are lost. After a failover, retries of those batches would be written again (W3). With zero_loss, the
-// instance therefore saves each batch's header in the zero-loss journal before it writes the batch. This is called saving ahead.
+// instance therefore stores each batch's header durably, in the zero-loss journal, before it writes the batch. This is called saving ahead.
 
-// MaxAheadProducers limits the number of producers whose batch headers are saved ahead for one partition.
+// MaxAheadProducers limits the number of producers, for one partition, whose batch headers are stored before the batches are mirrored.
 const MaxAheadProducers = 256
 
-// HeaderUpdate lists the headers of the batches that a source partition's producers have written from a given offset on. With zero_loss, it
-// is stored before the batches are mirrored, so that retries are recognised even after the mirroring instance has died. It replaces all
-// headers known from that offset on, and omits transactional producers.
+// HeaderUpdate lists the headers of the batches that a source partition's non-transactional producers have written from a given offset on.
+// With zero_loss, it is stored before the batches are mirrored, so that retries are recognised even after the mirroring instance has died.
+// It replaces all headers that were known from that offset on.
 type HeaderUpdate struct {
 	From      int64 `json:"from"`
 	Producers Set   `json:"producers,omitempty"`
@@ -58,8 +58,8 @@ func (a *writeAhead) markChanged(from int64) {
 	}
 }
 
-// SaveAhead makes the table call wake whenever TakeUnsent has new headers to return. wake must not block or call the table. A nil wake
-// turns saving ahead off.
+// SaveAhead turns on the saving of batch headers before their batches are mirrored. The table then calls wake whenever TakeUnsent has new
+// headers to return. wake must not block or call the table. A nil wake turns the saving off.
 func (t *Table) SaveAhead(wake func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -112,7 +112,8 @@ func (t *Table) StoreFailed(h *HeaderUpdate, waive bool) {
 	t.ahead.publish()
 }
 
-// StoreSucceeded releases the batches whose headers TakeUnsent has returned. It also ends a waiver by StoreFailed.
+// StoreSucceeded reports that the headers which TakeUnsent has returned are stored, so that their batches need no longer wait. If
+// StoreFailed has waived the waiting, later batches must wait again.
 func (t *Table) StoreSucceeded() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,8 +122,8 @@ func (t *Table) StoreSucceeded() {
 	t.ahead.publish()
 }
 
-// AddEarlier adds the headers that were saved ahead by the instances that mirrored the partition before. It adds only the batches that
-// precede everything the table has observed. It modifies earlier, which the caller must not use again.
+// AddEarlier adds the batch headers that other instances saved while they mirrored the partition. It adds only the batches that precede
+// everything the table has observed. It modifies earlier, which the caller must not use again.
 func (t *Table) AddEarlier(earlier Set) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

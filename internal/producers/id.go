@@ -63,16 +63,16 @@ func movedID(id int64, generation int16) int64 {
 	return clientID(id) | (int64(uint16(generation))%maxMoveNumber+1)<<clientBits
 }
 
-// RewriteID returns the producer id under which a batch is written again, after the broker has mistaken it for a duplicate of a truncated
+// RewriteID returns the producer id under which a batch is written again, after the broker has mistaken it for a duplicate of a hidden
 // batch. generation is the number of the partition's newest span (range of the log). The result is the same for each retry, so the broker
 // still recognises retries.
 func RewriteID(id int64, generation int16) int64 { return movedID(id, generation) | rewriteBit }
 
 // SwitchedBackID returns the producer id under which a non-transactional producer writes after it was switched back to a source that has no
-// Lockstep. raise is what the proxy adds to that source's leader epochs, which grows with each switch back.
+// Lockstep. raise is the number that the proxy adds to that source's leader epochs. That number grows with each switch back.
 func SwitchedBackID(id int64, raise int32) int64 { return movedID(id, int16(raise%maxMoveNumber)) }
 
-// DisguiseID returns a producer id that no coordinator knows, but that [ReconstructTxn] treats as id.
+// DisguiseID turns id into a producer id that no coordinator knows. [ReconstructTxn] still treats the result as id.
 func DisguiseID(id int64) int64 { return id | rewriteBit }
 
 // UndisguiseID reverses DisguiseID.

@@ -33,9 +33,9 @@ type PartitionProducer struct {
 	ID        int64 // the producer id that the broker sees
 }
 
-// OrderGuard makes sure that the first batch which a moved producer writes to a partition of the new cluster is the producer's oldest
-// unacknowledged batch. The broker can check the order of batches only after that first write. The zero value is ready for use. It is safe
-// for concurrent use.
+// OrderGuard keeps a producer's batches in order just after the producer has moved to another cluster. It makes sure that the first batch
+// written to each partition is the producer's oldest unacknowledged batch. The broker can check the order of batches only after that first
+// write. The zero value is ready for use. It is safe for concurrent use.
 type OrderGuard struct {
 	mu     sync.Mutex
 	states map[PartitionProducer]orderState
@@ -87,8 +87,8 @@ func (o *OrderGuard) Admit(who PartitionProducer, b protocol.Batch, next bool, n
 }
 
 // isOldest reports whether the batch with the given first sequence number is its producer's oldest unacknowledged batch. next means that
-// the batch directly follows the producer's last mirrored batch. refused holds the first sequence numbers of the batches up to this batch
-// that have been refused.
+// the batch directly follows the producer's last mirrored batch. refused holds the first sequence numbers of the refused batches, omitting
+// any that come after this batch.
 func isOldest(first int32, next bool, refused []int32) bool {
 	switch {
 	case next && len(refused) == 0:
@@ -145,8 +145,8 @@ func (o *OrderGuard) HasWritten(who PartitionProducer) bool {
 	return o.states[who].known
 }
 
-// CoversAllRetries reports whether s holds as many batches of b's producer as a client can have unacknowledged. If so, s has every batch
-// that the producer may retry.
+// CoversAllRetries reports whether s holds five batches of b's producer, the most that a client can have unacknowledged. If so, s has every
+// batch that the producer may retry.
 func (s *FailoverState) CoversAllRetries(b protocol.Batch) bool {
 	p := s.Producers[clientID(b.ProducerID())]
 	return p != nil && len(p.Batches) >= keptBatches

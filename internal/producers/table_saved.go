@@ -35,11 +35,11 @@ func (s Set) clone() Set {
 	return out
 }
 
-// MergedWith returns a new table that combines t with the table that an earlier instance saved for the same log. Only the earlier batches
-// that precede t's first batch are added. end is the offset up to which the log is mirrored.
+// MergedWith returns a new table that combines t with earlier, a table that another instance saved for the same log. From earlier, it takes
+// only the batches that precede t's first batch. end is the offset up to which the log is mirrored.
 //
-// If there is a gap between the two tables, transactions may have ended in the gap unobserved. The earlier table's transactional producers
-// are then left out.
+// If there is a gap between the two tables, transactions may have ended in the gap unobserved. The transactional producers in earlier are
+// then left out.
 func (t *Table) MergedWith(earlier SavedTable, end int64) *Table {
 	own := t.Save()
 	t.mu.Lock()

@@ -104,9 +104,9 @@ func ReconstructTxn(states iter.Seq[*FailoverState], t Txn) TxnHistory {
 		case last.Kind == Commit && t.endedBy(last) && s.isMirrored(last):
 			commitMirrored = true
 			h.CommitMillis = max(h.CommitMillis, last.Time)
-			// Without KIP-890, a producer's transactions share one epoch, so the marker may belong to an earlier transaction. The marker is
-			// known to belong to the latest transaction only if the coordinator has committed that transaction, and the transaction began
-			// no later than the marker.
+			// Without KIP-890, a producer's transactions share one epoch, so the marker may belong to an earlier transaction. Two
+			// conditions confirm that it belongs to the latest transaction: the coordinator has committed that transaction, and the
+			// transaction began no later than the marker.
 			if c := p.Coordinator; c != nil && c.Committed && last.Time >= c.StartMillis {
 				confirmed = true
 			}
@@ -130,7 +130,7 @@ func ReconstructTxn(states iter.Seq[*FailoverState], t Txn) TxnHistory {
 }
 
 // commitRaisedEpoch reports whether some partition's batches show that the transaction had its own epoch (KIP-890). The request alone may
-// not show that, because a sink that repeats the commit after a restore does so without KIP-890.
+// not show that. A sink that has been restored from a checkpoint repeats the commit without using KIP-890.
 func (t Txn) commitRaisedEpoch(states iter.Seq[*FailoverState]) bool {
 	for s := range states {
 		if p := s.Producers[clientID(t.ProducerID)]; p != nil && len(p.Batches) > 1 {

@@ -17,15 +17,16 @@ import (
 )
 
 const (
-	// maxSavedTime limits bursts: at most the unused bytes of this much time can be saved up for later.
+	// maxSavedTime limits bursts. A mirror that fetches less than its rate can save the unused bytes for later, but only as many as the
+	// rate allows in this time.
 	maxSavedTime = time.Second
-	// requestsPerSecond is the number of requests among which the bytes of one second are divided.
+	// requestsPerSecond sets the size of requests under a limit: one request may fetch the bytes of one second, divided by this number.
 	requestsPerSecond = 4
 	// minRequestBytes is the lower bound on the bytes that one request may fetch. Without it, the traffic at a very low rate would be
 	// mostly headers.
 	minRequestBytes = 16 << 10
-	// maxDebtTime limits the debt that caught-up partitions can cause for partitions with a backlog, measured as the time needed to pay the
-	// debt. Without the limit, a backlog would have to wait long after a peak.
+	// maxDebtTime limits how long the traffic of caught-up partitions can delay the partitions with a backlog. Bytes that would extend the
+	// delay beyond this time are not counted. Without the limit, a backlog would have to wait long after a peak of traffic.
 	maxDebtTime = 30 * time.Second
 	// recheckInterval is the longest time that a caller waits before it checks the limit again, and so notices a new rate.
 	recheckInterval = 250 * time.Millisecond
@@ -56,7 +57,7 @@ func (d *debt) addCapped(n int, rate int64) {
 
 // waitTime returns how long to wait until d.paid reaches target, but at most recheckInterval.
 func (d *debt) waitTime(target float64, rate int64) time.Duration {
-	// The target may include reserved bytes that turned out not to be used. Those bytes don't have to be paid.
+	// target may include bytes that a request had reserved and then didn't fetch. The caller needn't wait for those bytes.
 	target = min(target, d.taken)
 	if target <= d.paid {
 		return 0
@@ -73,7 +74,9 @@ type Limiter struct {
 	caughtUp, all debt
 	caughtUpBytes int64
 	lastThrottled time.Time // when the limit last made a caller wait
-	abandoned     []Reader  // the reservations of cancelled calls of Wait, oldest first
+	// abandoned holds the bytes that calls of Wait had reserved before they were cancelled, oldest first. Later calls of Wait take over
+	// these reservations.
+	abandoned []Reader
 }
 
 // Set changes the rates. Existing debts are then paid at the new rates.
@@ -109,8 +112,8 @@ func (l *Limiter) Usage() (caughtUpBytes int64, lastThrottled time.Time) {
 	return l.caughtUpBytes, l.lastThrottled
 }
 
-// Charge counts n bytes that were fetched for caught-up partitions without waiting for the limit. The resulting debt, which delays other
-// requests, is capped at maxDebtTime.
+// Charge counts n bytes that were fetched for caught-up partitions without waiting for the limit. These bytes delay other requests, but by
+// no more than maxDebtTime.
 func (l *Limiter) Charge(now time.Time, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -121,9 +124,10 @@ func (l *Limiter) Charge(now time.Time, n int) {
 	}
 }
 
-// Wait blocks until the limit allows n bytes of a backlog to be transferred, and counts those bytes. If ctx ends first, the next call of
-// Wait takes over this call's reservation. Otherwise callers that give up and retry would reserve bytes again and again, and the debt would
-// never be paid.
+// Wait blocks until the limit allows n bytes to be transferred for partitions with a backlog, and counts those bytes.
+//
+// Wait reserves the bytes before it blocks. If ctx ends first, the next call of Wait takes over the reservation. Otherwise callers that
+// give up and retry would reserve bytes again and again, faster than the rate allows them.
 func (l *Limiter) Wait(ctx context.Context, n int) error {
 	if l == nil {
 		return nil
@@ -168,12 +172,12 @@ func (l *Limiter) abandon(r Reader) {
 type Reader struct {
 	Limiter *Limiter
 
-	reserved int     // the bytes reserved for the next request with a backlog, which are already counted as debt
-	readyAt  float64 // the reservation may be used when the paid bytes of Limiter.all reach this value
+	reserved int     // the bytes reserved for the next request that fetches a backlog; the limiter has already counted them
+	readyAt  float64 // the reserved bytes may be fetched when Limiter.all.paid reaches this value
 }
 
-// Permit is the rate limiter's decision about a mirror's next Fetch request: whether it may include the partitions that are caught up,
-// whether it may include those with a backlog, and how many bytes it may fetch.
+// Permit is the rate limiter's decision about a mirror's next Fetch request. It says how many bytes the request may fetch, and which
+// partitions it may include: those that are caught up, and those with a backlog.
 type Permit struct {
 	Limited           bool // whether a limit is set at all
 	CaughtUp, Backlog bool

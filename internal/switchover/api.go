@@ -28,12 +28,13 @@ const (
 	PathWaves = "/v1/waves"
 	// PathWatch accepts a [WatchRequest] by POST, and responds with the [Proposals].
 	PathWatch = "/v1/waves/watch"
-	// PathFollow receives the requests that the Lockstep which decides a switch sends to a second Lockstep in front of the source.
+	// PathFollow is used when a second Lockstep runs in front of a mirror's source. The Lockstep that runs a switch sends its requests for
+	// that second Lockstep to this path.
 	PathFollow = "/v1/switch/follow"
 )
 
-// DefaultMaxPause is how long a switch may make clients wait by default. It is below the time after which the first clients with default
-// settings give up or fill their queues.
+// DefaultMaxPause is how long a switch may make clients wait by default. The limit is short enough that no client with default settings
+// gives up or fills its queue.
 const DefaultMaxPause = 5 * time.Second
 
 // Request is the body of the admin API's request to switch a mirror's clients to the other cluster.
@@ -57,8 +58,8 @@ type Request struct {
 	By             string `json:"by,omitempty"`
 }
 
-// Move is an operator's [Request] for a switch in normalised form. The older and newer ways to name the target cluster are resolved into
-// one.
+// Move is an operator's [Request] for a switch in normalised form. A Request can name the target cluster in several ways, whereas a Move
+// has only one field for that cluster.
 type Move struct {
 	Mirror, By                             string
 	To                                     sites.Cluster
@@ -131,8 +132,8 @@ type Report struct {
 	Silent      []string       `json:"silent,omitempty"`  // the instances whose fronts have not acknowledged a switch from a lost source
 	// Commands lists the commands that the report's sentences suggest. They are not stored in the ledger.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// ZeroLoss has the details behind Data for the topics that zero_loss protects. It is set only on the instance that ran a switch from a
-	// lost source.
+	// ZeroLoss has the data from which the sentence in Data about the topics with zero_loss was built. ZeroLoss is set only on the instance
+	// that ran a switch from a lost source.
 	ZeroLoss *zeroloss.Report `json:"zero_loss,omitempty"`
 	// RefusedClients lists the clients that their new cluster refuses. AwaitedLogins counts the logins that are expected on that cluster
 	// and have not happened yet. Both are computed for each request, and are never stored.
@@ -172,8 +173,8 @@ type WaitEstimate struct {
 	TransactionalMillis int64 `json:"transactional_ms,omitempty"` // absent if no transactional id is known
 }
 
-// WatchRequest is the body of the admin API's request to begin or end recording what the clients of a mirror's fronts use, so that Lockstep
-// can propose waves. An empty Mirror means all mirrors. Recording is always on for a source with several mirrors or waves.
+// WatchRequest is the body of the admin API's request to begin or end recording which topics and groups the fronts' clients use. Lockstep
+// proposes waves from that recording. An empty Mirror means all mirrors. Recording is always on for a source with several mirrors or waves.
 type WatchRequest struct {
 	Mirror string `json:"mirror"`
 	On     bool   `json:"on"`
@@ -230,15 +231,16 @@ type Site struct {
 	Readable bool   `json:"readable"` // this instance can read the cluster's ledger
 	// Served is when a front last passed clients to the cluster. It may be a few seconds too early.
 	Served time.Time `json:"served,omitzero"`
-	// ForcedInUseAt is when `switch --lost` put the cluster in use. It is zero once the other cluster's ledger has recorded that switch.
+	// ForcedInUseAt is when `switch --lost` made this cluster the one that the clients use. The time is zero once the other cluster's
+	// ledger has recorded that switch.
 	ForcedInUseAt time.Time `json:"claimed,omitzero"`
-	// FailedOver means that the clients came to this cluster by the `switch --lost` of ForcedInUseAt, or by another `switch --lost` just
-	// before it.
+	// FailedOver means that a `switch --lost` has moved the clients to this cluster. That switch is the one at ForcedInUseAt, or another
+	// one shortly before.
 	FailedOver bool `json:"failed_over,omitempty"`
 	// Silent lists the instances whose fronts have not acknowledged the last `switch --lost` that moved clients to this cluster.
 	Silent []string `json:"silent,omitempty"`
-	// LedgerReplaced means that this cluster's ledger is empty of switch states, although the other ledger refers to one of them. So the
-	// ledger or the whole cluster was replaced.
+	// LedgerReplaced means that this cluster's ledger has no switch state, although the other cluster's ledger shows that it once had one.
+	// So the ledger or the whole cluster was replaced.
 	LedgerReplaced bool `json:"emptied,omitempty"`
 	// Unfenced means that the clients have left this cluster without a planned switch, and that nobody has requested a failback since.
 	Unfenced bool `json:"unfenced"`

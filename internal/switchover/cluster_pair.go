@@ -15,9 +15,10 @@ import (
 // cluster the clients use.
 type ClusterPair struct {
 	ID string // this instance's id
-	// Halves has the instance's part for each cluster. The first is nil if that cluster has no ledger, because Lockstep only reads from it.
+	// Halves has this instance's access to each of the two clusters. The first element is nil if Lockstep only reads from the first
+	// cluster, which then has no ledger.
 	Halves [2]*ClusterPart
-	// Whole is the name of the installation's only mirror, from which the waves are split off. Whole and Names are empty if the
+	// Whole is the name of the installation's only mirror, as opposed to the names of that mirror's waves. Whole and Names are empty if the
 	// configuration doesn't name the clusters.
 	Whole string
 	Names [2]string
@@ -64,8 +65,8 @@ func (p *ClusterPair) EffectiveState(mirror string) epoch.Switch {
 	return states[sites.Second]
 }
 
-// LedgerLags reports whether the ledger of cluster c still says that a mirror's clients are on c, although the other ledger has a later
-// state that has moved them away.
+// LedgerLags reports whether the ledger of cluster c is outdated about a mirror's clients. That ledger still says that they use c, but a
+// later state in the other ledger has moved them away.
 func (p *ClusterPair) LedgerLags(mirror string, c sites.Cluster) bool {
 	states := p.States(mirror)
 	later, ordered := states.Later()
@@ -77,9 +78,9 @@ func (p *ClusterPair) OnFirstCluster(mirror string) bool {
 	return p.EffectiveState(mirror).Side == epoch.SideSource
 }
 
-// HasOwnState reports whether a mirror or a wave can have a switch state of its own in a cluster's ledger. The whole mirror always can. A
-// wave can once that ledger has a WaveNote, which records that the wave was split off from the mirror. Until then, the wave's clients move
-// with the mirror's clients.
+// HasOwnState reports whether a mirror or a wave can have a switch state of its own in a cluster's ledger. A mirror always can. A wave can
+// have its own state once the ledger has a WaveNote, which records that the wave was split off from the mirror. Until then, the wave's
+// clients move with the mirror's clients.
 func (p *ClusterPair) HasOwnState(mirror string, c sites.Cluster) bool {
 	if mirror == p.Whole {
 		return true

@@ -33,8 +33,8 @@ const (
 	ArmTimeout = 15 * time.Second
 )
 
-// ClusterPart is the part of an instance that works for one cluster. It gives a switch access to that cluster's ledger, its brokers, and
-// the mirrors that copy into it. All exported fields are required, and never change.
+// ClusterPart is one instance's access to one of the two clusters of a switch. It holds that cluster's ledger, the connections to its
+// brokers, and the mirrors that copy into the cluster. All exported fields are required, and never change.
 type ClusterPart struct {
 	*ClusterPair
 	Cluster sites.Cluster
@@ -51,8 +51,8 @@ type ClusterPart struct {
 	Drain func(context.Context) error
 	// Progress returns a mirror's progress in copying. It sends no request to a cluster.
 	Progress func(mirror string) verdict.Progress
-	// ProgressSince is like Progress, but may reuse a measurement that is not older than since. That costs less when there are many waves.
-	// Only waves need it.
+	// ProgressSince is like Progress, but may reuse a measurement that was taken at the time since or later. Reuse saves work when there
+	// are many waves. Only waves need ProgressSince.
 	ProgressSince func(mirror string, since time.Time) verdict.Progress
 	// Sole returns an error if the ledger shows that another instance uses this instance's id.
 	Sole func() error
@@ -63,12 +63,12 @@ type ClusterPart struct {
 
 // Copier is the interface through which a switch queries and prepares the mirrors that run on this instance.
 type Copier interface {
-	// Echoes reports whether a mirror's source itself mirrors the topic from this cluster. The result is based on the source's ledger, as
-	// read after since.
+	// Echoes reports whether a topic on a mirror's source is itself a copy of the topic on this cluster. The result is based on the
+	// source's ledger, as read after the time since.
 	Echoes(ctx context.Context, mirror, topic string, since time.Time) bool
-	// EchoedUpTo returns a function that describes a partition which the mirror's source has itself copied from this cluster. upTo is the
-	// offset below which the source's partition is a copy, or math.MaxInt64 while the copying continues. ownEnd is where the source's log
-	// ended before it was truncated to become a copy, or -1.
+	// EchoedUpTo returns a function that says how much of a partition on the mirror's source was itself copied from this cluster. The
+	// source's partition is a copy below the offset upTo, which is math.MaxInt64 while the copying continues. ownEnd is where the source's
+	// log ended before it was truncated to become a copy, or -1.
 	EchoedUpTo(ctx context.Context, mirror string, since time.Time) (func(topic string, partition int32) (upTo, ownEnd int64), error)
 	// AwaitsSource reports whether the other cluster has yet to fail a partition over for a switch.
 	AwaitsSource(mirror, topic string, partition int32) bool
@@ -78,8 +78,8 @@ type Copier interface {
 	// the two clusters. CompareRetention makes a new comparison.
 	Oldest(mirror string) map[partkey.Key]completeness.Oldest
 	CompareRetention(ctx context.Context, mirror string)
-	// SettleGroups waits until the mirrors have finished committing offsets for the groups that another mirror or wave of the same source
-	// is switching (state FENCED).
+	// SettleGroups waits for the offset commits that the mirrors have in flight for certain groups. These are the groups that the switch of
+	// another mirror or wave of the same source is moving (state FENCED).
 	SettleGroups(context.Context) error
 }
 
@@ -91,7 +91,7 @@ func (s *ClusterPart) AwaitLedger(ctx context.Context) bool {
 // State returns the state of a mirror's switch in this cluster's ledger.
 func (s *ClusterPart) State(mirror string) ledger.Switch { return s.View.Switch(mirror) }
 
-// IsForeign reports whether a switch state in this ledger was decided by another installation, and only copied to this ledger. IsForeign
+// IsForeign reports whether a switch state in this ledger is a copy of a state that another Lockstep installation has decided. IsForeign
 // doesn't compare the cluster name in st.Leader, because instances may disagree about that name while a cluster is being renamed.
 func (s *ClusterPart) IsForeign(st ledger.Switch) bool {
 	return st.Leader != "" && s.Halves[s.Cluster.Other()] == nil
@@ -130,15 +130,15 @@ func (s *ClusterPart) EachState(ctx context.Context, mirror string, f func(conte
 
 // Fronts returns the acknowledgements of the instances that serve a front of a mirror.
 func (s *ClusterPart) Fronts(mirror string) map[string]ledger.SwitchAck {
-	members := s.View.SwitchAcks(mirror)
-	maps.DeleteFunc(members, func(_ string, m ledger.SwitchAck) bool { return !m.Front })
-	return members
+	acks := s.View.SwitchAcks(mirror)
+	maps.DeleteFunc(acks, func(_ string, m ledger.SwitchAck) bool { return !m.Front })
+	return acks
 }
 
 // HasFront reports whether any instance serves a front of the mirror.
 func (s *ClusterPart) HasFront(mirror string) bool { return len(s.Fronts(mirror)) > 0 }
 
-// TxnNotes gives access to the ledger notes about a mirror's transactional producers.
+// TxnNotes gives access to what the ledger stores about a mirror's transactional producers.
 func (s *ClusterPart) TxnNotes(mirror string) txnnote.Store {
 	return txnnote.Store{View: s.View, Writer: s.Writer, Mirror: mirror}
 }

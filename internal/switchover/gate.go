@@ -31,12 +31,13 @@ type Gate struct {
 	Unforceable bool             `json:"firm,omitempty"` // the gate refuses the switch even with --force
 	// Transient means that the cause of the refusal ends by itself, so a switch waits instead of failing.
 	Transient bool `json:"passing,omitempty"`
-	// LostClusterResponds means that the operator has declared the clients' cluster lost, although that cluster still responds.
+	// LostClusterResponds means that the operator has declared the clients' current cluster lost (--lost), although that cluster still
+	// responds.
 	LostClusterResponds bool `json:"answers,omitempty"`
 	// Broken lists the partitions that a forced switch doesn't wait for.
 	Broken []string `json:"broken,omitempty"`
-	// Replaced lists the topics that the source has deleted and created again, and that this gate warns of. If the switch finds any other
-	// re-created topic, it is given up.
+	// Replaced lists the topics for which this gate warns that the source has deleted and re-created them. A switch is given up if it finds
+	// a re-created topic that is not in this list.
 	Replaced []string `json:"replaced,omitempty"`
 	// Unknowns lists what the gate could not find out. Text and the check's Verdict mention each item.
 	Unknowns []string `json:"-"`
@@ -90,8 +91,8 @@ func NotKnown(name, what string, err error, remedy string) Gate {
 	return GateOf(problem.Problem{Kind: name, Unknown: what, Cause: fmt.Sprintf("it is not known %s (%v)", what, err), Remedy: remedy})
 }
 
-// UnknownClientGates returns a warning that lists what was still unknown about the clients, or nil if unknowns is empty. It is for a switch
-// from a lost cluster, which queries no cluster about the clients.
+// UnknownClientGates returns a warning that lists what earlier checks could not find out about the clients, or nil if unknowns is empty. A
+// switch from a lost cluster uses this warning, because it queries no cluster about the clients.
 func UnknownClientGates(unknowns []string) []Gate {
 	if len(unknowns) == 0 {
 		return nil

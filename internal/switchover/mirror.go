@@ -25,28 +25,29 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Mirror is a configured mirror as a switch needs it: its clusters, its settings, and the functions that run its checks.
+// Mirror describes one configured mirror for the code that switches its clients. It has the mirror's clusters, its settings, and the
+// functions that check whether a switch would work.
 type Mirror struct {
 	Clusters
 	SourceOptions []kgo.Opt        // used to create Clusters.Source when it is first needed
 	Bootstrap     []string         // the source's bootstrap addresses
 	MonitorFor    time.Duration    // how long the source is monitored after a failover
 	DeleteAfter   time.Duration    // how long the copy of a deleted topic is kept; 0 means until an operator decides
-	BumpStep      int32            // the mirror's step for raising the leader epochs that clients see
+	BumpStep      int32            // how much a failover adds to the leader epochs that clients see
 	Peer          *Peer            // nil if no Lockstep in front of the source takes part
 	Waves         *waves.Selection // how the whole mirror is divided into waves, if this is one of the waves; may be nil
 	ReportLoss    LossReporter     // nil if zero_loss can't protect any topic
 	// Gates examines whether clients can move from the source to the destination.
 	Gates func(context.Context, Clusters) []Gate
-	// RightsOnReturn checks whether users would gain a right if the clients switched back to the source without a mirror in that direction.
-	// It may be nil.
+	// RightsOnReturn checks whether users would gain a right by switching back to the source. It is for a switch back that no mirror in the
+	// opposite direction has prepared. It may be nil.
 	RightsOnReturn func(context.Context, Clusters, []*ledger.Partition) Gate
 	// TryLogins makes the fronts try their clients' logins at the destination.
 	TryLogins func(context.Context) error
 	// Coverage returns which of the source's topics no mirror copies. It sends no request to a cluster, and may be nil.
 	Coverage func() verdict.Coverage
-	// Unknowns returns the open questions about whether the clients can work on the destination. It sends no request to a cluster, and may
-	// be nil.
+	// Unknowns lists what has not been verified about the clients, and could keep them from working on the destination. It sends no request
+	// to a cluster, and may be nil.
 	Unknowns func() []string
 	// Gains returns warnings about the rights that users would gain on the destination. It sends no request to a cluster, and may be nil.
 	Gains func() []problem.Problem
@@ -57,8 +58,8 @@ type Mirror struct {
 	LoginResults func(since time.Time) (refused []problem.Problem, awaited int)
 }
 
-// Clusters is the input of a mirror's checks before a switch: Kafka clients for the source and the destination, with Lockstep's own logins,
-// and the mirror's selection of topics and groups.
+// Clusters is the input of the checks before a mirror's switch. It has Kafka clients for the source and the destination, which use
+// Lockstep's own logins. It also says which topics and groups the mirror selects.
 type Clusters struct {
 	Mirror              string
 	Source, Destination *kgo.Client
@@ -83,12 +84,13 @@ func (c *Clusters) Client(s epoch.Side) *kgo.Client {
 	return [...]*kgo.Client{c.Source, c.Destination}[s]
 }
 
-// LossReporter is a function that reports what a switch from a lost source has lost of the topics that zero_loss protects. It returns the
-// report both as data and as text, and either may be empty. st is the switch's state while clients wait.
+// LossReporter is a function that reports which records a switch from a lost source has lost in the topics that zero_loss protects. It
+// returns the report both as data and as text, and either may be empty. st is the switch's state while clients wait.
 type LossReporter func(ctx context.Context, st epoch.Switch) (*zeroloss.Report, string)
 
-// Peer is the address and login of a second Lockstep, which runs in front of a mirror's source and mirrors in the opposite direction. The
-// peer decides nothing in a switch. It stores each state that it receives in its own ledger, and its instances act on that state.
+// Peer has the address and login of a second Lockstep that takes part in a switch. That Lockstep runs in front of a mirror's source, and
+// mirrors in the opposite direction. The peer decides nothing. It stores each switch state that it receives in its own ledger, and its
+// instances act on that state.
 type Peer struct {
 	Net                network.Net
 	Address, TokenFile string
@@ -112,12 +114,12 @@ type Front interface {
 	Drop()
 	// Clients returns the figures about the clients since the last call of Fence began.
 	Clients() ClientStats
-	// Members returns the group members whose requests to the given cluster this instance has sampled.
+	// Members returns the group members that this instance has observed in the clients' requests to the given cluster.
 	Members(side epoch.Side) *seats.MemberTable
 	// SetRules sets which requests to the source the front refuses. It doesn't block, and the rules may be nil.
 	SetRules(*waves.Rules)
-	// Settle waits for the writes that the front passed on before the call, and that may affect what the rules now refuse. It returns nil
-	// when the source has handled those writes.
+	// Settle waits for earlier writes to anything that the rules of SetRules now refuse. It covers the writes that the front passed on
+	// before the call, and returns nil when the source has handled them.
 	Settle(ctx context.Context) error
 }
 

@@ -42,14 +42,14 @@ func (s *ClusterPart) MovedTopics(m *Mirror) func(topic string, internal bool) b
 	}
 }
 
-// Moves reports whether a switch moves a partition. The only exception is a partition that an operator has failed over, and that the mirror
-// no longer selects. A switch sequence number above 0 shows that a switch, and not an operator, has failed the partition over.
+// Moves reports whether a switch moves a partition. A switch moves every partition, unless an operator has failed the partition over and
+// the mirror no longer selects its topic. p.Mark is above 0 if a switch, and not an operator, has failed the partition over.
 func Moves(m *Mirror, p *ledger.Partition) bool {
 	return !p.Stopped() || p.Mark() > 0 || m.Topic(p.Topic)
 }
 
-// LogOf returns a partition's virtual log, which maps the broker's offsets to the offsets that clients see. It returns nil if there is
-// none.
+// LogOf returns the mapping between the broker's offsets of a partition and the offsets that clients see, or nil if the ledger has no such
+// mapping.
 func (s *ClusterPart) LogOf(topic string, partition int32) *epoch.Log {
 	if p := s.View.Partition(topic, partition); p != nil {
 		return p.Log

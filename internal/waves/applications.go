@@ -9,8 +9,8 @@ import (
 )
 
 // Application is a set of clients that must move to the other cluster in the same wave, whichever topics they write. Clients form one
-// application if their client ids differ only in a per-process suffix, if they share a group or a transactional id, or if they belong to
-// one Kafka Connect cluster.
+// application if their client ids differ only in a per-process suffix. So do clients that share a group or a transactional id, and the
+// clients of one Kafka Connect cluster.
 type Application struct {
 	Name   string   `json:"name"` // the beginning of one of the client ids, or the application's group
 	IDs    []string `json:"ids"`  // regular expressions that together match all of the client ids
@@ -18,36 +18,36 @@ type Application struct {
 	Reads  []string `json:"reads,omitempty"`
 	Groups []string `json:"groups,omitempty"`
 	Hosts  int      `json:"hosts"`
-	// Vague lists the application's client ids that are a client library's default, and that are used on several hosts. Such an id may
-	// belong to several applications.
-	Vague []string `json:"vague,omitempty"`
-	// Asleep means that no front has observed the application. The application is inferred from a group that has committed offsets, and has
-	// the client id that a Java consumer would generate for that group.
-	Asleep bool `json:"asleep,omitempty"`
+	// AmbiguousIDs lists those of the application's client ids that are a client library's default and are used on several hosts. Such an
+	// id may really belong to several applications.
+	AmbiguousIDs []string `json:"vague,omitempty"`
+	// Unobserved means that no front has observed the application. Its existence is inferred from a group that has committed offsets. The
+	// application is given the client id that a Java consumer would generate for that group.
+	Unobserved bool `json:"asleep,omitempty"`
 }
 
-// idSuffix is a pattern for a suffix, such as a UUID or a number, by which the client ids of one application's processes or threads differ.
-// It is used to recognise that such clients belong together.
+// idSuffix is a pattern for the end of a client id, such as a UUID or a number. The client ids of one application's processes or threads
+// differ only in such a suffix. The pattern is used to recognise that these clients belong together.
 type idSuffix struct {
 	re   *regexp.Regexp
 	tail string
 }
 
-func idSuffixes() (forms []idSuffix) {
+func idSuffixes() (suffixes []idSuffix) {
 	for _, tail := range []string{
 		`-[0-9a-f]{8}-[0-9a-f]{4}-.*`,           // a UUID, as in Kafka Streams
 		`-[0-9a-f]{8,10}-[0-9a-z]{5}(-[0-9]+)*`, // the suffix of a pod of a Kubernetes Deployment
 		`(-[0-9]+)+`,
 	} {
-		forms = append(forms, idSuffix{regexp.MustCompile(`\A(?s:(.+?)` + tail + `)\z`), tail})
+		suffixes = append(suffixes, idSuffix{regexp.MustCompile(`\A(?s:(.+?)` + tail + `)\z`), tail})
 	}
-	return forms
+	return suffixes
 }
 
 // stemOf returns a client id without its per-process suffix, and a regular expression that matches the ids of all the application's
 // processes.
-func stemOf(forms []idSuffix, id string) (stem, pattern string) {
-	for _, f := range forms {
+func stemOf(suffixes []idSuffix, id string) (stem, pattern string) {
+	for _, f := range suffixes {
 		if found := f.re.FindStringSubmatch(id); found != nil {
 			return found[1], Literal(found[1]) + f.tail
 		}
@@ -104,17 +104,17 @@ func (s unionFind) union(a, b string) {
 
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
-// groupApplications groups the clients in uses into applications. No regular expression of one application matches a client id of another
-// application.
+// groupApplications groups the observed clients into applications. The patterns for one application's client ids never match a client id of
+// another application.
 func groupApplications(uses []Use) []*Application {
-	forms := idSuffixes()
+	suffixes := idSuffixes()
 	stems := map[string]string{}
 	patterns := map[string]string{}
 	same := unionFind{}
 	users := map[Fact]string{}
 	for _, u := range uses {
 		if _, known := stems[u.ID]; !known {
-			stems[u.ID], patterns[u.ID] = stemOf(forms, u.ID)
+			stems[u.ID], patterns[u.ID] = stemOf(suffixes, u.ID)
 		}
 		if other, shared := users[u.fact()]; shared {
 			same.union(other, stems[u.ID])
@@ -143,22 +143,22 @@ func groupApplications(uses []Use) []*Application {
 	}
 	by := map[string]*Application{}
 	hosts := map[[2]string]bool{}
-	stockHosts := map[string]string{}
+	defaultIDHosts := map[string]string{}
 	for _, u := range uses {
 		name := same.find(stems[u.ID])
 		if by[name] == nil {
-			by[name] = &Application{Name: name, Asleep: true}
+			by[name] = &Application{Name: name, Unobserved: true}
 		}
 		a := by[name]
 		if at := [2]string{name, u.Host}; u.Host != "" && !hosts[at] {
 			hosts[at] = true
 			a.Hosts++
-			a.Asleep = false
+			a.Unobserved = false
 		}
-		if first, seen := stockHosts[stems[u.ID]]; seen && first != u.Host {
-			a.Vague = append(a.Vague, stems[u.ID])
+		if first, seen := defaultIDHosts[stems[u.ID]]; seen && first != u.Host {
+			a.AmbiguousIDs = append(a.AmbiguousIDs, stems[u.ID])
 		} else if isDefaultID(stems[u.ID]) {
-			stockHosts[stems[u.ID]] = u.Host
+			defaultIDHosts[stems[u.ID]] = u.Host
 		}
 		a.addUse(u, patterns[u.ID])
 	}
@@ -174,7 +174,7 @@ func groupApplications(uses []Use) []*Application {
 		a.Writes = sortedSet(a.Writes)
 		a.Reads = sortedSet(a.Reads)
 		a.Groups = sortedSet(a.Groups)
-		a.Vague = sortedSet(a.Vague)
+		a.AmbiguousIDs = sortedSet(a.AmbiguousIDs)
 		if len(a.Groups) == 1 && a.Name == "consumer-"+a.Groups[0] {
 			a.Name = a.Groups[0]
 		}

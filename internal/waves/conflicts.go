@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients"
 )
 
-// Topology describes all mirrors and waves of one source: which topics and clients belong to each, what the clients use, and which of them
-// have moved. It is used to check whether one mirror or wave can be switched by itself, and to propose waves.
+// Topology describes all mirrors and waves of one source. It says which topics and clients belong to each, what the clients use, and which
+// mirrors and waves have moved. It is used to check whether one mirror or wave can be switched by itself, and to propose waves.
 type Topology struct {
 	Uses   []Use
 	Topics map[string]string // the mirror of each topic
@@ -30,8 +30,8 @@ type Conflict struct {
 	With  clients.Client
 }
 
-// Conflicts returns the uses that would break if a mirror's clients moved to the other cluster, in the order of e.Uses. It omits conflicts
-// that involve only other mirrors.
+// Conflicts returns the clients' uses of topics, groups and transactional ids that would break if a mirror's clients moved to the other
+// cluster. The result is in the order of e.Uses. It omits conflicts that involve only other mirrors.
 func (e *Topology) Conflicts(mirror string) (found []Conflict) {
 	moved := func(m string) bool { return e.Moved[m] != (m == mirror) }
 	own := map[Fact]Use{}
@@ -64,8 +64,8 @@ func (e *Topology) Conflicts(mirror string) (found []Conflict) {
 	return found
 }
 
-// namesUsed returns the names that clients use in the way that kind describes. own has the names that the given mirror's clients use, and
-// others has the names that the clients of the source's other mirrors use.
+// namesUsed returns the topics, groups or transactional ids that clients use in the way that kind describes. own has those of the given
+// mirror's clients. others has those of the clients of the source's other mirrors.
 func (e *Topology) namesUsed(mirror string, kind Kind) (own, others map[string]bool) {
 	own = map[string]bool{}
 	others = map[string]bool{}
@@ -89,8 +89,8 @@ func (e *Topology) waveOfGroup(group string) string {
 	return e.WaveOfGroup(group)
 }
 
-// Groups returns the groups that move with a mirror or wave, sorted. A group moves if the wave's patterns match it, and it is either in use
-// or in listed. A group also moves if no wave's patterns match it, and only this mirror's clients use it.
+// Groups returns the groups that move with a mirror or wave, sorted. It considers the groups that clients use, and the groups in listed. A
+// group moves if the wave's patterns match it. A group that matches no wave's patterns moves if only this mirror's clients use it.
 func (e *Topology) Groups(mirror string, listed ...string) []string {
 	own, others := e.namesUsed(mirror, Joins)
 	for _, name := range slices.Concat(listed, slices.Collect(maps.Keys(own)), slices.Collect(maps.Keys(others))) {

@@ -19,10 +19,10 @@ type Home struct {
 	Copied bool // whether this is a topic that has a copy on the destination
 }
 
-// HomeOf returns the home of a mirror's topics and groups, given the state of the mirror's switch.
+// HomeOf returns which cluster a mirror's topics and groups belong to, given the state of the mirror's switch.
 func HomeOf(mirror string, st epoch.Switch) Home {
 	// In a planned switch, topics and groups count as moving from the state FENCED on, when clients' requests wait. In a switch from a lost
-	// source, they count as moving until the switch has finished (Settled).
+	// source, they count as moving during the whole switch.
 	moving := st.Step >= epoch.SwitchFenced || (st.Lost && !st.Settled())
 	return Home{Mirror: mirror, Side: st.Side, Moving: moving}
 }
@@ -39,8 +39,8 @@ func (h Home) Away(side epoch.Side) bool {
 	return h.Mirror != "" && h.Moving
 }
 
-// Homes is the interface through which a front looks up which cluster each topic and group belongs to, while some waves or mirrors have
-// moved and others have not. Only the methods that take a context may block.
+// Homes is the interface through which a front looks up the home of a topic or group, which is the cluster that it belongs to. Fronts need
+// Homes while some waves or mirrors have moved and others have not. Only the methods that take a context may block.
 type Homes interface {
 	// Name returns the name of the mirrored topic with the given id, or "" if the ledger has no such topic.
 	Name(id [16]byte) string
@@ -51,20 +51,20 @@ type Homes interface {
 	Group(name string) (_ Home, sure bool)
 	// Find determines the homes of groups by querying the source. The error applies to the groups that are missing from the result.
 	Find(ctx context.Context, groups []string) (map[string]Home, error)
-	// Anchors finds the given groups that have committed offsets, on the source, for a topic that has moved away. It returns one such topic
-	// for each of these groups.
+	// Anchors checks which of the given groups have committed offsets on the source for a topic that has since moved away. It returns one
+	// such topic for each of these groups.
 	Anchors(ctx context.Context, groups []string) (map[string]string, error)
 	// Birthplace returns the home that a new topic with the given name would have. sure is false if the name must first be reserved with
 	// Claim.
 	Birthplace(name string) (_ Home, sure bool)
-	// Homeless reports whether a topic has no home yet, so that its name must be reserved with Claim before a client writes to it on the
-	// destination.
+	// Homeless reports whether a topic doesn't belong to either cluster yet. Before a client writes to such a topic on the destination, the
+	// name must be reserved with Claim.
 	Homeless(name string) bool
-	// Claim tries to reserve the names of new topics for the given cluster, and returns the home of each topic. The error applies to the
-	// topics that are missing from the result.
+	// Claim tries to reserve the names of new topics for the given cluster, and returns which cluster each topic belongs to. The error
+	// applies to the topics that are missing from the result.
 	//
 	// unasked means that the client has only requested the topics' metadata. The destination may then create the topics automatically, but
-	// they don't get a home yet.
+	// they don't belong to either cluster yet.
 	Claim(ctx context.Context, side epoch.Side, topics []string, unasked bool) (map[string]Home, error)
 	// Ask sends a request to a cluster, with Lockstep's own login.
 	Ask(ctx context.Context, side epoch.Side, req kmsg.Request) (kmsg.Response, error)

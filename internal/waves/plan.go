@@ -27,11 +27,11 @@ type PlannedWave struct {
 	Step         int            `json:"step"`
 	Applications []*Application `json:"applications"`
 	Topics       []string       `json:"topics"`
-	Holder       *Hub           `json:"holder,omitempty"` // set only for a wave with at least MinAppsForHub applications
+	Hub          *Hub           `json:"holder,omitempty"` // set only for a wave with at least MinAppsForHub applications
 }
 
-// Hub is the topic or application that does most to tie a large proposed wave together. Without the hub, the wave would fall into the
-// smallest parts. It shows the operator where to split the wave.
+// Hub is the topic or application that does most to tie a large proposed wave together. Removing it would split the wave into smaller parts
+// than removing any other candidate. It shows the operator where to split the wave.
 type Hub struct {
 	Topic       string `json:"topic,omitempty"`
 	Application string `json:"application,omitempty"`
@@ -39,9 +39,9 @@ type Hub struct {
 }
 
 const (
-	// MinAppsForHub is the number of applications from which a proposed wave gets a [Hub].
+	// MinAppsForHub is the minimum number of applications in a proposed wave for which the plan suggests where to split the wave ([Hub]).
 	MinAppsForHub = 5
-	// maxHubCandidates limits how many topics and applications are tried as a wave's [Hub].
+	// maxHubCandidates limits how many topics and applications are tried in the search for the best place to split a large wave.
 	maxHubCandidates = 40
 )
 
@@ -106,8 +106,9 @@ func (e *Topology) Propose(parts, taken []string, offsets map[string][]string) P
 	return Plan{append(plan.Waves, proposed...), slices.Sorted(maps.Keys(free))}
 }
 
-// splitUses splits the uses of a mirror's clients by whether the clients have moved. staying has the uses of the clients that have not
-// moved, and made-up uses for the groups in offsets that no front has observed. moved has the uses of the other clients, by wave.
+// splitUses sorts the fronts' observations of a mirror's clients by whether the clients have moved. staying has the observations of the
+// clients that have not moved. It also has made-up observations for the groups in offsets that no front has observed. moved has the
+// observations of the moved clients, by wave.
 func (e *Topology) splitUses(parts []string, offsets map[string][]string) (staying []Use, moved map[string][]Use) {
 	moved = map[string][]Use{}
 	seen := map[string]bool{}
@@ -253,7 +254,7 @@ func (g *graph) toWave(c component) PlannedWave {
 	}
 	slices.Sort(p.Topics)
 	if len(p.Applications) >= MinAppsForHub {
-		p.Holder = g.findHub(c.nodes)
+		p.Hub = g.findHub(c.nodes)
 	}
 	return p
 }

@@ -111,9 +111,9 @@ func TestAPlan(t *testing.T) {
 		"3 {shop-2 [orders] [] [shop-[0-9a-f]{8,10}-[0-9a-z]{5}(-[0-9]+)*] [] []}",
 	}, got)
 	require.Equal(t, []string{"prices"}, plan.Rest)
-	require.True(t, plan.Waves[0].Applications[0].Asleep)
-	require.Equal(t, &waves.Hub{Topic: "audit", Largest: 1}, plan.Waves[1].Holder)
-	require.Equal(t, []string{"producer"}, plan.Waves[1].Applications[1].Vague)
+	require.True(t, plan.Waves[0].Applications[0].Unobserved)
+	require.Equal(t, &waves.Hub{Topic: "audit", Largest: 1}, plan.Waves[1].Hub)
+	require.Equal(t, []string{"producer"}, plan.Waves[1].Applications[1].AmbiguousIDs)
 
 	e = cut(t, e, plan.Waves[:3])
 	e.Moved["nightly"], e.Moved["sums"] = true, true

@@ -50,8 +50,8 @@ func (rs *Refusals) All() (all []Refusal) {
 	return all
 }
 
-// Latest merges the refusals of several instances, and returns at most [MaxRefusals] for each wave, the newest first. It drops only
-// refusals that are older than [Recent], so the refusal of a nightly job is still shown in the morning.
+// Latest merges the refusals of several instances, and returns at most [MaxRefusals] for each wave, the newest first. It omits refusals
+// that are older than [Recent]. That time is long enough to show a nightly job's refusal in the morning.
 func Latest(now time.Time, lists ...[]Refusal) []Refusal {
 	newestFirst := func(a, b Refusal) int {
 		return cmp.Or(b.At.Compare(a.At), cmp.Compare(a.Wave, b.Wave), cmp.Compare(a.Client, b.Client))

@@ -20,17 +20,17 @@ type Rules struct {
 	Homes Homes
 }
 
-// ClosedTopic describes a topic for which fronts refuse writes on the source, because the switch of another mirror or wave has moved the
-// topic or is moving it.
+// ClosedTopic describes a topic that clients may no longer use on the source, because the switch of another mirror or wave has moved the
+// topic or is moving it. Fronts refuse writes to the topic, and also reads once it has moved.
 type ClosedTopic struct {
 	Mirror string
-	// If Moved is false, clients can still read the topic. The topic's switch may then still be abandoned, or a failover is bringing the
-	// topic back.
+	// Moved means that the topic has moved to the destination. If Moved is false, clients can still read the topic on the source. In that
+	// case the topic's switch may still be abandoned, or a failover is bringing the topic back.
 	Moved bool
 }
 
-// Topic is the name and the ids of a mirrored topic, and whether the topic is still being copied. It is the input from which a front's
-// [Rules] list the topics to refuse on the source.
+// Topic holds the name and the ids of a mirrored topic, and says whether the topic is still being copied. [Rules.Close] uses it to list the
+// topics that a front must refuse on the source after a switch.
 type Topic struct {
 	Name string
 	IDs  [][16]byte
@@ -45,8 +45,8 @@ func Leaving(st epoch.Switch) bool {
 	return st.Side == epoch.SideDestination || st.Step >= epoch.SwitchFenced
 }
 
-// Close adds the topics and groups of another mirror of the front's source to those that the front refuses on the source. st is the state
-// of that mirror's switch. Close adds nothing unless that mirror is [Leaving].
+// Close makes the front refuse, on the source, the topics and groups of another mirror that has the same source. st is the state of that
+// mirror's switch. Close adds nothing unless that mirror has left the source or is about to ([Leaving]).
 func (r *Rules) Close(mirror string, st epoch.Switch, topics []Topic, groups []string) {
 	r.Siblings = true
 	if !Leaving(st) {

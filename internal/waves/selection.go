@@ -22,19 +22,22 @@ type Wave struct {
 }
 
 // Selection assigns each topic, group and client of a mirror to one of the mirror's waves. The first wave whose patterns match wins, and
-// whatever matches no wave belongs to the mirror itself. A Selection is immutable, except for its [Adoptions].
+// whatever matches no wave belongs to the mirror itself. A Selection is immutable, except that waves can gain the topics that their clients
+// create ([Adoptions]).
 type Selection struct {
 	mirror, digest string
 	waves          []compiledWave
 	adopted        *Adoptions // may be nil
 }
 
-// Adoptions assigns to waves the topics that match no wave's patterns, but that a wave's client has created. It maps each such topic to
-// that client's wave, and is replaced atomically. The zero value has no topics.
+// Adoptions maps new topics to the waves whose clients have created them. It covers only topics that match no wave's patterns, so that
+// these topics move with their creators. The map is replaced atomically. The zero value has no topics.
 type Adoptions = atomic.Pointer[map[string]string]
 
-// With returns a copy of the selection that also assigns topics according to a.
-func (s *Selection) With(a *Adoptions) *Selection { return &Selection{s.mirror, s.digest, s.waves, a} }
+// With returns a copy of the selection that also assigns topics to the waves whose clients have created them, according to adoptions.
+func (s *Selection) With(adoptions *Adoptions) *Selection {
+	return &Selection{s.mirror, s.digest, s.waves, adoptions}
+}
 
 // Writes reports whether a wave has any pattern for topics. The clients of a wave without such patterns only read.
 func (s *Selection) Writes(wave string) bool {
@@ -163,11 +166,11 @@ func (s *Selection) OfClient(c clients.Client) string {
 	})
 }
 
-// Inherit returns the switch state with which a new wave begins, and whether that state differs from own and so must be stored. own is the
-// state that an earlier wave of the same name has left behind.
+// Inherit returns the switch state with which a new wave begins. own is the state that an earlier wave of the same name has left behind.
+// differs is true if the new state differs from own, and so must be stored.
 //
-// The new state is based on the mirror's state, for two reasons. The wave's topics carry sequence numbers of the mirror's switch. And the
-// wave's clients remember the leader epochs that the mirror's front has shown them (W11).
+// The new state is based on the mirror's state, for two reasons. The ledger entries of the wave's topics refer to sequence numbers of the
+// mirror's switch. And the wave's clients remember the leader epochs that the mirror's front has shown them (W11).
 func Inherit(own, mirror epoch.Switch) (_ epoch.Switch, differs bool) {
 	next := mirror
 	next.Seq = max(own.Seq, mirror.Seq)

@@ -47,8 +47,8 @@ func (k Kind) OfTopic() bool { return k < Joins }
 // Reading reports whether the client reads a topic.
 func (k Kind) Reading() bool { return k == Reads || k == ReadsCommitted }
 
-// Fact is one action that a front has observed in a request, such as writing to topic T or joining group G, without the client that sent
-// the request. Fronts collect facts to find out which clients must move together.
+// Fact is one action that a front has observed in a request, such as writing to topic T or joining group G. It doesn't say which client
+// sent the request. Fronts collect facts to find out which clients must move together.
 type Fact struct {
 	Kind Kind
 	ByID bool // Name holds the 16 bytes of a topic's id
@@ -65,21 +65,23 @@ type Use struct {
 }
 
 const (
-	// Renewal is how often a front refreshes the uses of an open connection, and how often an instance writes the refreshed uses to the
-	// ledger.
+	// Renewal is how often a front stores again which topics and groups an open connection uses. It is also how often an instance writes
+	// these refreshed observations to the ledger.
 	Renewal = time.Minute
-	// inactiveAfter is how long after its last observation a use no longer counts as belonging to a running client.
+	// inactiveAfter is how long a client counts as running after a front last observed it using a topic, group or transactional id.
 	inactiveAfter = 3 * Renewal
-	// Recent is how long after its last observation a conflicting use forbids a switch. An older use causes only a warning, because the
-	// client may never run again.
+	// Recent is how long an observed use of a topic, group or transactional id forbids a switch that would break it. An older observation
+	// causes only a warning, because the client may never run again.
 	Recent = 25 * time.Hour
-	// Memory is how long a use is remembered. The time is long enough for monthly jobs.
+	// Memory is how long an observation of a client is kept. The time is long enough for monthly jobs.
 	Memory = 35 * 24 * time.Hour
 )
 
-// Merge combines lists of uses. The result has each use once, with its latest time, and is sorted by client. Merge omits two kinds of
-// outdated uses: a client's uses at one front from before the client was pointed at another front, and the uses of clients that formerly
-// used a group or a transactional id.
+// Merge combines lists of observations of what clients use. The result has each observation once, with its latest time, and is sorted by
+// client. Merge omits two kinds of outdated observations:
+//
+//   - what a client did at one front, before it was given the address of another front
+//   - the former users of a group or a transactional id, if other clients have used it more recently
 func Merge(lists ...[]Use) []Use {
 	type useKey struct {
 		Fact

@@ -65,8 +65,8 @@ func (t *Table) Clear() {
 	t.missed = time.Time{}
 }
 
-// Uses returns the stored uses in no particular order, and the time when a use was last dropped for lack of room. The function topic must
-// return the name of a mirrored topic, or "" for any other topic.
+// Uses returns the stored observations in no particular order, and the time when an observation was last dropped for lack of room. The
+// callback topic must return the name of a mirrored topic, or "" for any other topic.
 //
 // Uses also cleans the table up. It removes old entries and entries about topics that are not mirrored. If the table is nearly full, it
 // evicts further entries.

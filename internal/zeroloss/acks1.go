@@ -25,7 +25,7 @@ func (s *State) FrontWithoutAcks1Hold(earlier map[string]bool) string {
 		holds, known := earlier[id]
 		w := s.Fronts[id]
 		if !known {
-			// A front that has not reported yet is left out here, because it makes topics unprotected for another reason.
+			// A front that has not reported its status yet is skipped. The missing status already makes topics count as unprotected.
 			holds = w.holdsAcks1() || w.Process == ""
 		}
 		if !holds {
@@ -38,7 +38,8 @@ func (s *State) FrontWithoutAcks1Hold(earlier map[string]bool) string {
 // recordProcessChange records that a front's process has ended or that a new process has started. No running process then knows what the
 // front has acknowledged before. was is the front's last status in the journal, or nil.
 //
-// No partition counts as protected until its copy has been compared with the source after the journal position s.Acks1GapAt.
+// If the former process may not have held writes with acks=1, s.Acks1GapAt moves to the current journal position. No partition counts as
+// protected until its copy has been compared with the source after that position.
 func (s *State) recordProcessChange(was *FrontStatus) {
 	s.ForgotAt = s.At
 	switch {

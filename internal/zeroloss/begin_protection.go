@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// UpkeepPlanner decides which writes are needed to put changed zero_loss settings into force, to end a lift, and to keep the list of fronts
-// up to date. It consists of what one instance has recently read from both ledgers and from the zero-loss journal, a topic on the
-// destination. Every instance makes these writes, so each write may happen twice.
+// UpkeepPlanner computes the writes that put changed zero_loss settings into force, end a lift, and keep the list of fronts up to date. Its
+// fields are what one instance has recently read from both ledgers and from the zero-loss journal, a topic on the destination. Every
+// instance makes these writes, so each write may happen twice.
 type UpkeepPlanner struct {
 	FrontState
 	// AgreedSettings are the zero_loss settings that all running instances have in their configuration files. The field is nil while the
 	// files differ, so changing a single file has no effect.
 	AgreedSettings *Settings
-	// ClientsOnSource says that clients use the source. If they don't, they can get there without a lift only by a planned switch, which
-	// leaves no records uncopied.
+	// ClientsOnSource says that clients use the source. If they don't, no partition has to catch up before it is held. Clients come to the
+	// source either under a lift, or by a planned switch, which leaves no records uncopied.
 	ClientsOnSource bool
 	// Registered maps the id of each front in either ledger to whether the front's configuration has zero_loss.
 	Registered map[string]bool
@@ -30,8 +30,8 @@ func (u UpkeepPlanner) wantedSettings() Settings {
 	return u.Journal.Settings
 }
 
-// liftsToEnd returns the lifts that may be ended. The result includes lifts that only a front has reported in the journal, because the
-// ledger may keep the lower number if two lifts are stored at once.
+// liftsToEnd returns the lifts that may be ended. The result includes the lifts that fronts have reported in the journal, even if the
+// ledger lacks them. If two lifts are stored at once, the ledger may keep only the one with the lower number.
 //
 // Once the clients have left the source, even a lift with a duration may end. Otherwise the clients would be unprotected without notice
 // when they return (Z7).

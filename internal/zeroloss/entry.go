@@ -13,19 +13,19 @@ type Entry struct {
 	Status          *FrontStatus  `json:"word,omitempty"`
 	Gone            *FrontStatus  `json:"gone,omitempty"` // the last status of a front that is no longer registered in a ledger
 	Activation      *Activation   `json:"begin,omitempty"`
-	// Drop lists topics that are to be removed from the journal's state. They exist on neither cluster any more, or their wave has left the
-	// source.
+	// Drop lists topics that are to be removed from the journal's state. Such a topic has been deleted from both clusters, or has moved to
+	// the destination with its wave.
 	Drop []string `json:"drop,omitempty"`
-	// Close invalidates every [Takeover], so that all later progress reports are ignored. Fronts then release no further records after a
-	// failover's report was made.
+	// Close invalidates every [Takeover], so that all later progress reports are ignored. A failover sets Close before it reports what was
+	// lost, so that fronts release no further records afterwards.
 	Close bool `json:"close,omitempty"`
 
 	// The following fields are for zero_loss.transactions.
 	Step   *TxnStep `json:"step,omitempty"`
 	Forget *Forget  `json:"forget,omitempty"`
 	Seal   *Seal    `json:"seal,omitempty"`
-	// Unseal makes the journal accept entries about transactions again after a failover. The value is a switch sequence number from the
-	// destination's ledger, and ends every [Seal] with a lower number.
+	// Unseal makes the journal accept entries about transactions again after a failover. The value is the sequence number of the switch's
+	// state in the destination's ledger. It ends every [Seal] with a lower number.
 	Unseal int64 `json:"open,omitempty"`
 	// TxnsProtectedFrom is a journal position at which all fronts held all topics. The transactions that were open at that position have
 	// ended, and the destination has their markers and offsets.
@@ -35,8 +35,8 @@ type Entry struct {
 // Takeover is the zero-loss journal entry by which an instance announces that it mirrors a partition from now on. Fronts ignore all later
 // progress reports of the instances that mirrored the partition before.
 //
-// The instance writes its Takeover before it reads where the copy ends. Otherwise a predecessor that was only frozen could append a batch
-// after that end and report it as copied, although the batch is hidden from clients.
+// The instance writes its Takeover before it reads where the copy ends. The previous instance may only have been frozen, and may still
+// append a batch after that end. Such a batch is hidden from clients, so it must not be reported as copied.
 type Takeover struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
@@ -46,9 +46,9 @@ type Takeover struct {
 	History string `json:"history"`
 }
 
-// Progress is a report of how far one partition is copied, which means how much of it would survive the loss of the source and of the
-// instance that mirrors it. That instance writes the report to the zero-loss journal, and fronts read it to decide which held responses
-// they may release.
+// Progress is a report of how far one partition is copied. Records count as copied if they would survive the loss of both the source and
+// the mirroring instance. That instance writes the report to the zero-loss journal, and fronts read it to decide which held responses they
+// may release.
 type Progress struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
@@ -60,7 +60,8 @@ type Progress struct {
 	// ComparedAt is the journal position that the instance had read before it requested the source's end offset. The copy has reached that
 	// end offset since.
 	ComparedAt int64 `json:"upto,omitempty"`
-	// Headers are sent in a separate Progress without offsets, which has no effect on releases that don't know the field.
+	// Headers has the headers of idempotent producers' batches. They are sent in a separate Progress without offsets. Such a Progress has
+	// no effect on earlier releases, which don't have this field.
 	Headers *Headers `json:"headers,omitempty"`
 }
 
@@ -82,8 +83,8 @@ type FrontStatus struct {
 	// Acks0 lists the clients that have recently written through the front with acks=0, sorted. The list is only for information.
 	Acks0 []Acks0Client `json:"acks0,omitempty"`
 
-	// FailoverClaim identifies the `switch --lost` that the front has followed, by its switch sequence number. If it is set, the front
-	// releases no more uncopied records, and the fields below are complete.
+	// FailoverClaim is the sequence number of the `switch --lost` that the front has followed, or 0. If it is set, the front releases no
+	// more uncopied records, and the fields below are complete.
 	FailoverClaim int64 `json:"final,omitempty"`
 	// Released has, for each partition, the offset up to which the front has acknowledged or shown records before they were copied.
 	Released Offsets `json:"released,omitempty"`

@@ -6,9 +6,9 @@ import "github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 // becomes unreachable, the fronts know different offsets. They can still reach the source, and use its ledger to agree on each log's end
 // offset.
 
-// FrontBound is a front's declaration of how far it has read the zero-loss journal, the topic that reports the copies' progress. The front
-// has shown clients nothing on the basis of later journal entries, and won't do so until it removes the bound. Fronts store bounds in the
-// source's ledger, so that they can agree on a log's end offset while the journal is unreachable.
+// FrontBound is a front's declaration of how far it has read the zero-loss journal, the topic that reports the copies' progress. Until the
+// front removes the bound, it shows clients nothing that depends on later journal entries. Fronts store bounds in the source's ledger, so
+// that they can agree on a log's end offset while the journal is unreachable.
 type FrontBound struct {
 	At int64 `json:"at"` // the journal position up to which the front has read
 	// Progress says how far each partition was copied at position At, by topic and partition. It serves the fronts that have read less of
@@ -55,8 +55,8 @@ func (all FrontBounds) Highest(s *State, k partkey.Key) VisibleEnd {
 		case b.At <= s.At:
 			// The other front has used only journal entries that this front has read too.
 		case p.Token == 0 || b.Progress[k.Topic][k.Partition].Token != p.Token:
-			// The other front has read further, but its bound has no progress under the takeover that this front has read. Progress under
-			// another takeover may be about a different log.
+			// The other front has read more of the journal, but its bound has no progress from the mirroring instance that this front knows
+			// of (p.Token). Progress from another instance may be about a different log.
 			end.Known = false
 		default:
 			m := b.Progress[k.Topic][k.Partition]
@@ -70,8 +70,8 @@ func (all FrontBounds) Highest(s *State, k partkey.Key) VisibleEnd {
 // Satisfies reports whether a response may be released because of progress that another front has read. Without this, consumers couldn't
 // fetch up to the end offset that they are shown.
 //
-// It is unknown whether the other front's progress was reported before the client's request. So that progress doesn't apply to a response
-// which shows a shorter log on the source (Z4).
+// That progress is not used if the response shows that the source's log ends below the copied offset. The progress may be older than the
+// client's request, and so be about other records (Z4).
 func (all FrontBounds) Satisfies(s *State, n *Need) bool {
 	end := all.Highest(s, n.Key)
 	switch {

@@ -17,8 +17,8 @@ type Need struct {
 	// Safe is the offset below which all records must be copied. Stable is the offset below which all transactions must have their commit
 	// or abort markers copied too.
 	Safe, Stable int64
-	// End is an end offset that the source's log has had at some time since the request, according to the response. It is -1 if the
-	// response shows none.
+	// End is an end offset of the source's log, as the response shows it. The log has had this end at some time since the request. End is
+	// -1 if the response shows no end offset.
 	End int64
 	// Since is how far the front had read the zero-loss journal when the request arrived.
 	Since int64
@@ -29,18 +29,19 @@ type Need struct {
 	Asked time.Time
 	// Blind says that the response acknowledges records without giving their offset.
 	Blind bool
-	// Unsure says that the response doesn't show whether its records' transactions have ended. They may stay open for a long time. So the
-	// copy need not reach Stable, if it has reached an end offset that the source had after the response.
+	// Unsure says that the response doesn't show whether the transactions of its records have ended. A transaction may stay open for a long
+	// time, so the response need not wait for Stable. It is also enough if the copy reaches an end offset that was read from the source
+	// after the response.
 	Unsure bool
 	// Ask receives the position of the journal entry that requests a new comparison of the copy with the source. Ask is nil unless Unsure
 	// is set or [State.NeedsComparison] is true.
 	Ask *atomic.Int64
 }
 
-// NeedsComparison reports whether the progress in the journal may be about other records than the response. That is the case if the
-// response shows a shorter log than was reported as copied before the request. The source has then responded to a retry, has lost records,
-// or has a new topic of the same name. Only the instance that mirrors the partition can find out which, by comparing its copy with the
-// source.
+// NeedsComparison reports whether the progress in the journal may be about other records than those of the response. That is the case if
+// the response shows an end offset below what was already reported as copied before the request. The source has then responded to a retry,
+// has lost records, or has a new topic of the same name. Only the instance that mirrors the partition can find out which, by comparing its
+// copy with the source.
 func (s *State) NeedsComparison(n *Need) bool {
 	p := s.Part(n.Key)
 	if n.Blind {
@@ -107,11 +108,12 @@ func (f FrontState) followsJournal() bool { return !f.Journal.Settings.None() &&
 
 // Holds reports whether the front must hold a partition's responses until their records are copied.
 //
-// A front that has not reported in the journal must not use the journal's exemptions from the hold. No instance waits for such a front's
-// confirmation, and the front might never read that an exemption has ended.
+// The journal may exempt a partition from the hold, for example while its copy catches up. A front may use such an exemption only after it
+// has written its status to the journal. Otherwise no instance would wait for the front to confirm the exemption's end, which the front
+// might never read.
 func (f FrontState) Holds(k partkey.Key) bool {
 	s := f.Journal
-	// The hold is lifted now if f.Lift, the lifts that were ordered, has one that is not among those that have ended.
+	// f.Lift counts the lifts that were ordered, and s.EndedLifts those that have ended. If f.Lift is ahead, the hold is lifted now.
 	inForce := s.Covers(k.Topic) && !f.Lift.After(s.EndedLifts)
 	holdBegun := s.HoldFrom > 0 // The hold begins when the first partition has caught up.
 	if inForce && holdBegun && !s.Part(k).Behind {
@@ -134,8 +136,9 @@ type VisibleEnd struct {
 	Known bool
 }
 
-// End returns the offsets up to which a partition is copied, as the log's end for consumers. A log's end must never go back (Z17). So the
-// result is Known only if another front can't have shown a higher offset, unless that front has read more of the journal.
+// End returns the offsets up to which a partition is copied. Consumers are shown these offsets as the log's end, which must never go back
+// (Z17). So the result is Known only if no front can have shown a higher offset. End doesn't consider fronts that have read more of the
+// journal than this one.
 func (f FrontState) End(k partkey.Key) VisibleEnd {
 	s := f.Journal
 	p := s.Part(k)

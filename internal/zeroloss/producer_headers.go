@@ -40,12 +40,12 @@ const (
 	// maxRecentProducers limits the number of producers that the state keeps, and so the size of a snapshot. Producers whose last batch may
 	// still be held are kept in addition.
 	maxRecentProducers = 5000
-	// pruneEvery is the number of journal positions between two checks of that number against maxRecentProducers.
+	// pruneEvery is how many journal positions pass before the producers are counted again, and reduced to maxRecentProducers.
 	pruneEvery = 1000
 )
 
-// SavedHeaders returns a copy of the batch headers that the journal has for a partition. The result is empty unless the headers belong to
-// the given history of the log.
+// SavedHeaders returns a copy of the batch headers that the journal has for a partition. history is the id of the log's history, which
+// changes when the copy is truncated or started over. Headers that were saved under another id are not returned.
 func (s *State) SavedHeaders(k partkey.Key, history string) producers.Set {
 	all := producers.Set{}
 	if p := s.Part(k); p.History == history && p.RecentProducers != nil {
@@ -78,8 +78,8 @@ func (s *State) applyHeaders(p *CopyState, m Progress) {
 	}
 }
 
-// pruneProducers removes the producers that exceed maxRecentProducers. It first removes those that have been idle longest, because they
-// have most surely received their responses.
+// pruneProducers removes the producers that exceed maxRecentProducers. It first removes those that have been idle longest, because they are
+// the most likely to have received their responses.
 func (s *State) pruneProducers() {
 	type writer struct {
 		of        *RecentProducers

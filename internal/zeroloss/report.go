@@ -51,8 +51,8 @@ type LedgerFacts struct {
 }
 
 // protectionCheck decides for each partition whether it is protected, which means that the destination has all records that fronts have
-// acknowledged or shown. It contains the facts that are the same for all partitions, and assumes that no front follows a lift that this
-// instance hasn't read.
+// acknowledged or shown. It contains the facts that are the same for all partitions. Its results assume that this instance has read every
+// lift that any front has read.
 type protectionCheck struct {
 	*State
 	common           TopicProtection // a cause that applies to all partitions, if there is one
@@ -169,8 +169,9 @@ func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptP
 	allReported := s.AllFrontsReported(o, claim)
 	released := s.releasedOffsets(o, claim)
 	for _, topic := range slices.Sorted(maps.Keys(released)) {
-		// The source can't be queried. So for the completeness check, each source log ends at the highest offset that fronts have released.
-		// The log counts as read only if the fronts can't have released more.
+		// The source can't be queried. So the completeness check uses the highest offset that fronts have released as the end of each
+		// source log. x.Read, which lets the check draw a conclusion, is set only if a loss is certain or if the fronts can't have released
+		// more.
 		numbers := slices.Sorted(maps.Keys(released[topic]))
 		parts := make([]completeness.Partition, len(numbers))
 		unknown := TopicProtection{}
@@ -185,7 +186,8 @@ func (s *State) Report(o LedgerFacts, claim int64, kept func(partkey.Key) *KeptP
 			if has != nil {
 				x.Copy = completeness.Copy{Exists: true, End: min(has.firstMissing(&p, x.End), x.End)}
 			}
-			x.Copy.Oldest = completeness.OldestKept // For a copy that is known to lack the oldest records, kept returns nil.
+			// The copy counts as having the oldest records, because kept returns nil for a copy that is known to lack them.
+			x.Copy.Oldest = completeness.OldestKept
 
 			switch t := j.checkPartition(&p); {
 			case !s.Covers(topic):
@@ -260,9 +262,9 @@ func (s *State) releasedOffsets(o LedgerFacts, claim int64) Offsets {
 	return released
 }
 
-// firstMissing returns the first offset that counts as lost. A transaction that the failover has left out counts as lost in two cases.
-// Either its marker had been reported as copied, or the copy ends below the offset that fronts have released, so that the marker may be
-// among the missing records.
+// firstMissing returns the first offset that counts as lost. A transaction that the failover has left out counts as lost in two cases:
+//   - Its marker had been reported as copied.
+//   - The copy ends below the offset that fronts have released, so the marker may be among the missing records.
 func (k *KeptPartition) firstMissing(p *CopyState, released int64) int64 {
 	first := k.End
 	for _, t := range k.Open {

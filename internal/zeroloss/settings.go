@@ -59,8 +59,8 @@ func Select(all ...Settings) *Selection {
 }
 
 // Coverable reports whether zero_loss settings can select a topic at all. It excludes every name that begins with "__", and not only the
-// internal topics of Kafka and Lockstep, because all releases must interpret stored settings alike. Otherwise a report could call a topic
-// protected whose responses an older front never held.
+// internal topics of Kafka and Lockstep. The rule can't be relaxed, because all releases must interpret stored settings alike. Otherwise a
+// report could call a topic protected although an older front never held its responses.
 func Coverable(topic string) bool { return !strings.HasPrefix(topic, "__") }
 
 // Covers reports whether a topic is selected.
@@ -84,7 +84,7 @@ func (s *Selection) Covers(topic string) bool {
 // Lift is a pair of counters that identify the latest lifts of the hold for one cluster's clients. Comparing the lifts that were ordered
 // with those that have ended shows whether the hold is suspended now. Both counters only grow.
 type Lift struct {
-	// Claim is the switch sequence number at which an operator last declared the other cluster lost, with `switch --lost`.
+	// Claim is the sequence number of the last `switch --lost`, by which an operator declared the other cluster lost.
 	Claim int64 `json:"claim,omitempty"`
 	// Auto grows with every other lift: one by `lockstep lift`, or one by a front that stops waiting, as [Settings].GoOn allows.
 	Auto int64 `json:"auto,omitempty"`

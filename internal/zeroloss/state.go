@@ -29,8 +29,8 @@ type State struct {
 	// ForgotAt is the last journal position at which knowledge of released records was lost, as when a front restarts. No running process
 	// knows everything that fronts released before this position.
 	ForgotAt int64 `json:"forgot,omitempty"`
-	// Acks1GapAt is like ForgotAt, but only for fronts that may have responded to writes with acks=1 without holding them. It is never
-	// above ForgotAt, so instances of every release compare their copies with the source after this position.
+	// Acks1GapAt is like ForgotAt, but only for fronts that may have responded to writes with acks=1 without holding them. Acks1GapAt is
+	// never above ForgotAt. So even an earlier release, which has only ForgotAt, compares its copies with the source after this position.
 	Acks1GapAt int64 `json:"weak,omitempty"`
 	// ControlEntryAt is the position of the last entry that was neither a progress report nor a step of a transaction. Such an entry may
 	// give the mirroring instances work other than copying.
@@ -44,16 +44,16 @@ type State struct {
 
 	Producers map[string]*ProducerTxns `json:"producers,omitempty"` // by transactional id
 	Groups    map[string][]GroupOffset `json:"groups,omitempty"`    // the offsets that transactions have committed, by group
-	// the journal position of the latest change to any producer that has been removed since
+	// Forgotten is the highest ChangedAt of all producers that have been removed from Producers.
 	Forgotten int64 `json:"forgotten,omitempty"`
 	// the journal position from which transactions are protected; see [Entry]
 	TxnsProtectedFrom int64 `json:"exact,omitempty"`
-	// Sealed is the switch sequence number of the failover since which entries about transactions are ignored, or 0. Unsealed is the switch
-	// sequence number with which a seal was last ended.
+	// Sealed is the sequence number of the failover that has sealed the journal, or 0. While the journal is sealed, entries about
+	// transactions are ignored. Unsealed is the sequence number of the switch's state that last ended a seal.
 	Sealed   int64 `json:"sealed,omitempty"`
 	Unsealed int64 `json:"opened,omitempty"`
-	// ProtectedAtSeal says that transactions were protected when a failover sealed the journal. If they were not, the failover decides by
-	// the transactions' markers instead of the journal.
+	// ProtectedAtSeal says that transactions were protected when a failover froze their outcomes in the journal (see [Seal]). If they were
+	// not, the failover uses the transactions' markers instead of the journal to decide which ones to keep.
 	ProtectedAtSeal bool `json:"trusted,omitempty"`
 
 	selection *Selection
@@ -78,8 +78,8 @@ type CopyState struct {
 	RecentProducers *RecentProducers `json:"writers,omitempty"` // the batch headers that were saved under the current History
 
 	Behind bool `json:"behind,omitempty"` // the copy must catch up before fronts hold the partition
-	// HoldFrom and CatchUpAfter mean the same as in [State], but only for this partition. They matter if it has caught up later than the
-	// first partition.
+	// HoldFrom and CatchUpAfter mean the same as in [State], but only for this partition. They matter if this partition has caught up after
+	// the hold had begun for others.
 	HoldFrom     int64 `json:"from,omitempty"`
 	CatchUpAfter int64 `json:"need,omitempty"`
 }
@@ -269,8 +269,8 @@ func (s *State) applyStatus(w FrontStatus) {
 	s.Fronts[w.Front] = &w
 }
 
-// requireCatchUp makes partitions catch up with the source again, if a front has begun to hold them only since its previous status, was.
-// The front may have released uncopied records of these partitions. seen is how far the front has read the journal now.
+// requireCatchUp makes partitions catch up with the source again, if a front has only just begun to hold them. The front may have released
+// uncopied records of these partitions before. was is the front's previous status, and seen is how far the front has read the journal now.
 func (s *State) requireCatchUp(was *FrontStatus, seen int64) {
 	newlyRead := func(at int64) bool { return was.Seen < at && at <= seen }
 	if was.WithoutKey || newlyRead(s.HoldFrom) {

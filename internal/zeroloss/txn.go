@@ -29,8 +29,8 @@ const (
 	Aborted
 )
 
-// UnsyncedOffset is a consumer group's offset for one partition that is committed as part of a transaction. The zero-loss journal keeps it,
-// so that a failover can give the group this offset on the destination.
+// GroupOffset is a consumer group's offset for one partition that is committed as part of a transaction. The zero-loss journal keeps it, so
+// that a failover can give the group this offset on the destination.
 type GroupOffset struct {
 	Group     string `json:"g"`
 	Topic     string `json:"t"`
@@ -91,8 +91,8 @@ type Txn struct {
 }
 
 // TxnLocation identifies a transaction's records in one partition, so that they can be matched with the outcome in the zero-loss journal.
-// They are the producer's records whose transaction is still open at offset End. End is how far the partition was copied when a front
-// announced the transaction's EndTxn request.
+// It consists of the partition and an offset, End, up to which the partition was copied just before the EndTxn request. The transaction is
+// the one that its producer has open at that offset.
 type TxnLocation struct {
 	Topic     string `json:"t"`
 	Partition int32  `json:"p"`
@@ -148,9 +148,11 @@ func (s *State) txns(yield func(string, *Txn) bool) {
 	}
 }
 
-// Ready reports whether a step would be applied now, or must wait. A step that announces an EndTxn waits until the progress reported for
-// its partitions is about the source's current logs. It also waits for the outcome of any other transaction that commits an offset for the
-// same group and partition, because its own transaction may have continued from that offset (Z13).
+// Ready reports whether the journal would accept a step now. If not, the step must wait. A step that announces an EndTxn waits for two
+// things:
+//   - The progress reported for its partitions must be about the source's current logs.
+//   - Any other transaction that commits an offset for the same group and partition must have its outcome. The step's transaction may have
+//     continued from that offset (Z13).
 func (s *State) Ready(st *TxnStep) bool {
 	if s.Sealed > 0 || !st.Intent {
 		// The first partition that fails over seals the journal. All later steps are ignored, because all partitions must use the same
@@ -234,8 +236,8 @@ func (s *State) applyStep(st *TxnStep) {
 	}
 	if st.Intent {
 		s.applyIntent(t, st.Partitions)
-		// The coordinator has shown that this transactional id has no other open transaction. So drop the others, unless a copy still lacks
-		// their markers.
+		// The coordinator has shown that this transactional id has no other open transaction. So drop the id's other transactions, unless a
+		// copy still lacks their markers.
 		p.Txns = slices.DeleteFunc(p.Txns, func(o Txn) bool {
 			return (o.Identity != st.Identity || o.Outcome != Undecided) && !s.awaitsAnyMarker(&o)
 		})

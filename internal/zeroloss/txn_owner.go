@@ -57,11 +57,11 @@ func (x TxnIndex) find(k partkey.Key, r LoggedTxn) (txnWithID, bool) {
 }
 
 // Release decides whether consumers of the copy may see r, a transaction whose marker the mirror has fetched. They may only if free is
-// true. Otherwise the caller must append step to the journal, unless it is nil, and call Release again. So no partition shows a transaction
-// that a failover would leave out of another partition (Z11).
+// true. Otherwise the caller must append any returned step to the journal, and call Release again. So no partition shows a transaction that
+// a failover would leave out of another partition (Z11).
 //
-// fresh says that the journal has been read to its end since the marker was fetched. Only then is it certain that no front has announced an
-// EndTxn for a transaction that the index lacks.
+// fresh says that the journal has been read to its end since the marker was fetched. Without fresh, a transaction that is missing from the
+// index may still have an unread entry in the journal.
 func (x TxnIndex) Release(k partkey.Key, r LoggedTxn, fresh bool) (free bool, step *TxnStep) {
 	t, found := x.find(k, r)
 	// A coordinator raises the epoch when it aborts a transaction by itself, as after a timeout.
@@ -82,11 +82,11 @@ func (x TxnIndex) Release(k partkey.Key, r LoggedTxn, fresh bool) (free bool, st
 	return fresh, nil
 }
 
-// Keeps reports whether a failover keeps r, a transaction that consumers of the copy have not seen yet, or leaves it out. Keeping an
-// aborted transaction means keeping its offsets as a hole. If no front has announced an EndTxn for a committed transaction, the commit has
-// bypassed the fronts, and the marker decides.
+// Keeps reports whether a failover keeps r, a transaction that consumers of the copy have not seen yet. Keeping an aborted transaction
+// means keeping its offsets as a hole. A committed transaction without an entry in the journal has bypassed the fronts, and is kept because
+// of its marker.
 //
-// end is the offset at which the partition's copy ends. The journal must be sealed, with ProtectedAtSeal set.
+// end is the offset at which the partition's copy ends. The failover must have written its [Seal], and [State].ProtectedAtSeal must be set.
 func (x TxnIndex) Keeps(k partkey.Key, r LoggedTxn, end int64) bool {
 	if r.Marker != NoMarker && r.First < x.s.Part(k).MaxStable {
 		// The instance that mirrored the partition before has already shown the transaction, and the journal may have forgotten it since.
@@ -112,8 +112,8 @@ func (x TxnIndex) Keeps(k partkey.Key, r LoggedTxn, end int64) bool {
 	return t.Outcome == Aborted && r.Marker != NoMarker
 }
 
-// hasLaterTxn reports whether r's producer has a later transaction in the partition. If so, an aborted r must not count as left out,
-// because that would leave out all later records of the producer too.
+// hasLaterTxn reports whether r's producer has a later transaction in the partition. If so, the failover must keep an aborted r as a hole.
+// Leaving r out would also leave out all later records of the producer.
 func (x TxnIndex) hasLaterTxn(k partkey.Key, r LoggedTxn) bool {
 	for _, t := range x.s.txns {
 		if t.Producer == r.Producer && slices.ContainsFunc(t.Locations, func(c TxnLocation) bool { return c.Key() == k && c.End > r.Marker }) {

@@ -19,7 +19,7 @@ const (
 // Seal is the entry that a failover writes to the zero-loss journal so that all later entries about transactions are ignored. All
 // partitions of the failover then agree on which transactions have committed.
 type Seal struct {
-	Seq  int64 `json:"seq"`           // the failover's switch sequence number in the destination's ledger
+	Seq  int64 `json:"seq"`           // the sequence number of the failover's switch state, from the destination's ledger
 	Lift Lift  `json:"lift,omitzero"` // the lifts that the entry's writer has read
 }
 
@@ -33,8 +33,8 @@ func (s *State) applySeal(e *Seal) {
 	s.Sealed = max(s.Sealed, e.Seq)
 }
 
-// applyUnseal makes the journal accept entries about transactions again, because the clients are back on the source. seq is the switch
-// sequence number in the destination's ledger, and must be higher than the seal's.
+// applyUnseal makes the journal accept entries about transactions again, because the clients are back on the source. seq is the sequence
+// number of the switch's state in the destination's ledger. It must be higher than that of the failover which sealed the journal.
 func (s *State) applyUnseal(seq int64) {
 	if seq > s.Sealed {
 		s.Sealed = 0
@@ -51,8 +51,8 @@ type TxnProtection struct {
 	Front     string `json:"instance,omitempty"` // the id of the front that the cause is about, if any
 }
 
-// Transactions returns whether a failover would keep each transaction completely or not at all. It assumes that no front follows a lift
-// that is neither in o nor in the journal.
+// Transactions returns whether a failover would keep each transaction completely or not at all. It assumes that o and the journal together
+// contain every lift that any front has read.
 func (s *State) Transactions(o LedgerFacts) TxnProtection {
 	switch j := s.newProtectionCheck(o); {
 	case !s.Settings.Transactions:
@@ -114,9 +114,9 @@ type TxnReport struct {
 	Groups      []string `json:"groups,omitempty"` // the groups that lack offsets, if Cause is NoOffsets
 }
 
-// ReportTransactions adds the part about transactions to r, the result of [State.Report]. The journal must be sealed. ReportTransactions
-// checks that the partitions and the groups' offsets really match the journal, instead of assuming it. groupReached reports whether a
-// group's committed offset on the destination is at least the given one.
+// ReportTransactions adds the part about transactions to r, the result of [State.Report]. The failover must already have written its
+// [Seal]. ReportTransactions checks that the partitions and the groups' offsets really match the journal, instead of assuming it.
+// groupReached reports whether a group's committed offset on the destination is at least the given one.
 func (s *State) ReportTransactions(r *Report, o LedgerFacts, claim int64, kept func(partkey.Key) *KeptPartition, groupReached func(GroupOffset) bool) {
 	t := &TxnReport{}
 	protection := s.Transactions(o)
@@ -188,8 +188,8 @@ const (
 )
 
 // FailoverOutcome returns what the failover has done with a producer's last transaction. ownEpoch says that no other transaction has the
-// same producer id and epoch (KIP-890). leftOut has, by partition, the first offsets of the transactions with this producer id and epoch
-// that the failover has left out.
+// same producer id and epoch (KIP-890). leftOut describes the transactions of this producer id and epoch that the failover has left out. It
+// has their first offsets, by partition.
 func (s *State) FailoverOutcome(id string, who Identity, ownEpoch bool, leftOut map[partkey.Key][]int64) FailoverOutcome {
 	if s.Sealed == 0 || !s.ProtectedAtSeal {
 		return TxnNotRecorded

@@ -30,9 +30,9 @@ func newControl(c *config.Config, h *clusterPart) *control.Service {
 		Warnings:          h.warnings,
 		SourceUnreachable: func(name string) (time.Time, string) { return m().SourceAway(name) },
 		Unselected:        func(r *ledger.PartitionState) bool { return m().Unselected(r) },
-		SourceEnd:         func(r *ledger.PartitionState) (end int64, current, here bool) { return m().SourceEnd(r) },
-		SharedOffsets: func(ctx context.Context, recs []*ledger.PartitionState) ([]int64, error) {
-			return m().Shared(ctx, recs)
+		SourceEnd:         func(r *ledger.PartitionState) (end int64, current, responsible bool) { return m().SourceEnd(r) },
+		SharedOffsets: func(ctx context.Context, states []*ledger.PartitionState) ([]int64, error) {
+			return m().Shared(ctx, states)
 		},
 		GroupHooks: control.GroupHooks{SyncDisabled: func(name string) bool { return m().LeavesGroups(name) }},
 	}
@@ -57,8 +57,8 @@ func declaredMirrors(c *config.Config) (out []control.Mirror) {
 	return out
 }
 
-// unmirroredTopics returns the topics that this instance has found not to be mirrored, and the number of further such topics that the list
-// omits.
+// unmirroredTopics lists the topics that are not being mirrored, as far as this instance knows. The list's length is limited, and omitted
+// counts the topics that it leaves out.
 func (h *clusterPart) unmirroredTopics() (rows []control.UnmirroredTopic, omitted int) {
 	all, omitted := h.mirrors.manager().Topics()
 	for _, t := range all {
@@ -126,8 +126,8 @@ func (h *clusterPart) warnings() []control.Warning {
 	// process.replaced is set once a destination has been replaced by another cluster, or has got a new ledger. h serves one destination
 	// cluster, and warns only about that cluster.
 	if e := h.process.replaced; e != nil && e.clusterName == h.name {
-		// For a while, the operator is warned that another cluster is at the destination's address. The warning would be untrue if only the
-		// ledger is new.
+		// For a limited time, the operator is warned that a different cluster is now at the destination's address. There is no warning if
+		// only the ledger is new, because the cluster is then still the same.
 		if !e.onlyLedger && time.Since(e.at) <= replacedWarningLife {
 			out = append(out, control.Warning{Kind: "destination_replaced", Text: e.Error()})
 		}

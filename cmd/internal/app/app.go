@@ -42,28 +42,29 @@ type Options struct {
 	Sockets sockets.Options
 	// StayAfterHandover makes Run wait until its context ends, even after a new process has taken over.
 	StayAfterHandover bool
-	// SetGCPercent sets the garbage collector's target, with which a large mirror saves memory. If it is nil, Run doesn't tune the
-	// collector.
+	// SetGCPercent sets the garbage collector's target. Run lowers the target for a large mirror, to save memory. If SetGCPercent is nil,
+	// Run doesn't tune the collector.
 	SetGCPercent func(percent int)
 }
 
 // app holds the running components of a Lockstep instance: the proxy, the admin server, and each destination cluster's ledger and mirrors.
 // [Run] builds a new app when a destination cluster or its ledger is replaced.
 type app struct {
-	id           string // this instance's id
-	log          *slog.Logger
-	settings     *runtimeSettings
-	process      *process
-	reg          *prometheus.Registry
-	parts        []*clusterPart // The cluster of the last part is the proxy's destination.
-	fronts       *front.Service
-	attempts     *attempt.Service
-	proxy        *proxy.Proxy
-	proxyFronts  []*proxy.Front
-	admin        *admin.Server // nil if admin.address is not configured
-	tls          []tlsconf.Reloader
-	ownNames     tlsconf.OwnNames // The names of Lockstep's own logins. They are collected only if a listener has a client_identity.
-	users        *users.Files     // nil unless logins are swapped
+	id          string // this instance's id
+	log         *slog.Logger
+	settings    *runtimeSettings
+	process     *process
+	reg         *prometheus.Registry
+	parts       []*clusterPart // The cluster of the last part is the proxy's destination.
+	fronts      *front.Service
+	attempts    *attempt.Service
+	proxy       *proxy.Proxy
+	proxyFronts []*proxy.Front
+	admin       *admin.Server // nil if admin.address is not configured
+	tls         []tlsconf.Reloader
+	// ownNames has the user names with which Lockstep itself logs in at the brokers. It is filled only if a listener has a client_identity.
+	ownNames     tlsconf.OwnNames
+	users        *users.Files // nil unless logins are swapped
 	loginChecker *usercheck.Checker
 	closers      []func()
 	needs        needs.Table
@@ -201,8 +202,9 @@ func proxyLimits(l *config.Limits) proxy.Limits {
 	return p
 }
 
-// warnMissingID logs a warning if a mirror supports unclean leader elections and instance.id is not set. A killed process then restarts
-// under a new id, and the other instances keep waiting for an acknowledgement from the old id.
+// warnMissingID logs a warning if a mirror supports unclean leader elections and instance.id is not set. With that support, failbacks and
+// recoveries wait for an acknowledgement from every registered instance. Without instance.id, a killed process restarts under a new id, so
+// the old id's acknowledgement never comes.
 func warnMissingID(log *slog.Logger, c *config.Config, unclean func(mirror string) bool) {
 	if c.Instance.ID != "" {
 		return

@@ -42,18 +42,18 @@ type clusterPart struct {
 	rf     int
 	view   *ledger.View
 	writer *ledger.Writer
-	// urgentWriter is a second ledger writer, for a switch's decision. Clients wait for that decision, so it must not queue behind the
-	// writes of partitions that are failing over.
+	// urgentWriter is a second ledger writer, which stores the decision to switch the clients. Clients wait for that write, so it must not
+	// queue behind the ledger writes for partitions that are failing over.
 	urgentWriter *ledger.Writer
 	registrar    *ledger.Registrar
 	control      *control.Service
 	waves        *routing.Service
 	clients      *clientcheck.Service
 	monitor      *monitor.Monitor
-	keeper       *enforcer.Keeper // the zero-loss component; nil unless the installation has two sites
+	enforcer     *enforcer.Enforcer // enforces zero loss; nil unless the installation has two sites
 	selfCheck    *selfCheck
 	mirrors      *mirrorSlot
-	policy       ledgerConfigCheck
+	ledgerConfig ledgerConfigCheck
 }
 
 // config returns the part of configuration c that applies to mirroring into h's cluster.
@@ -86,12 +86,12 @@ func (h *clusterPart) connect(c *config.Config) (err error) {
 
 // assemble creates those of h's components that depend on the proxy.
 func (h *clusterPart) assemble(c *config.Config) error {
-	h.newKeeper(c)
+	h.newEnforcer(c)
 	first, err := h.newMirrors(c)
 	if err != nil {
 		return err
 	}
-	h.attachKeeper(first)
+	h.attachEnforcer(first)
 	h.mirrors = newMirrorSlot(first)
 	h.registrar = ledger.NewRegistrar(ledger.RegistrarOptions{
 		ID: h.id, Version: version.String(), Address: c.Admin.Address, Mirrors: fingerprints(c),
@@ -114,8 +114,9 @@ func (h *clusterPart) routes() admin.Routes {
 // waitView waits for the first full read of the ledger. It returns false if ctx ends first.
 func (h *clusterPart) waitView(ctx context.Context) bool { return h.view.WaitReady(ctx) == nil }
 
-// checkUniqueID returns an error if a live instance with a different admin address has this instance's id. Two such instances would push
-// each other out of the instances' consumer group for ever. An instance that restarts with the same address passes the check at once.
+// checkUniqueID returns an error if another live instance, at a different admin address, has this instance's id. The instances share their
+// work as static members of a consumer group, so two with the same id would keep fencing each other. An instance that restarts with the
+// same address passes the check at once.
 func (h *clusterPart) checkUniqueID(address string) error {
 	for _, i := range h.view.Instances() {
 		// Each instance renews a ledger entry that contains its admin address, and is considered alive until the entry's Lease. An entry

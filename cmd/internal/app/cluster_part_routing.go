@@ -59,8 +59,8 @@ func (a *app) routes(c *config.Config) admin.Routes {
 
 func (h *clusterPart) other() *clusterPart { return h.parts[1-h.index] }
 
-// standbyPart returns the part for the cluster that the clients of the wave don't use at the moment. If wave is "", the clients are those
-// of the whole mirror. That part copies the clients' topics, so it handles admin requests unless a request names the other cluster.
+// standbyPart returns the [clusterPart] of a wave's standby, the cluster that the wave's clients don't use at the moment. If wave is "", it
+// returns the part of the whole mirror's standby. That part copies the clients' topics, so it handles admin requests by default.
 func (a *app) standbyPart(wave string) *clusterPart {
 	if len(a.parts) == 1 {
 		return a.destination()
@@ -117,22 +117,24 @@ func isNotFound(err error) bool {
 	return ok && e.Kind == control.NotFound
 }
 
-// isGuest reports whether this instance runs at another site than h's cluster. A guest leaves the mirroring into that cluster to the
-// instances next to the cluster. Otherwise the loss of the guest's site would take down instances that mirror partitions, and a failover
-// would have to wait until other instances had taken these partitions over.
+// isGuest reports whether this instance runs at another site than h's cluster. Such a guest instance mirrors no partitions into that
+// cluster, and leaves them to the instances at the cluster's own site. Otherwise, if the guest's site were lost, a failover would have to
+// wait until other instances had taken over the guest's partitions.
 func (h *clusterPart) isGuest(c *config.Config) bool {
 	return c.Instance.Site != "" && c.Instance.Site != h.name
 }
 
-// failedOverTopics returns the topics that have failed over from h's cluster to the other cluster. It first waits until h's own ledger
-// shows the switch too. That ledger is updated wave by wave.
+// failedOverTopics returns the topics that have failed over from h's cluster to the other cluster. It first waits until the ledger of h's
+// cluster also shows that the clients have moved. That ledger is updated separately for each wave.
 func (h *clusterPart) failedOverTopics(ctx context.Context) (topics []string, _ error) {
-	// If the link between the sites has only just come back, the copy of the other ledger is out of date.
+	// Sync is needed because this instance's copy of the other cluster's ledger is out of date just after an outage of the link between the
+	// sites.
 	otherLedger, err := h.other().view.Sync(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	h.view.UntilSwitch(ctx, func() bool { // If h's ledger never catches up, the failback refuses to truncate.
+	h.view.UntilSwitch(ctx, func() bool {
+		// If the ledger of h's cluster never shows that the clients have moved, the failback refuses to truncate.
 		return !slices.ContainsFunc(h.other().view.SwitchedMirrors(), func(name string) bool {
 			return h.fronts.LedgerLags(name, sites.Cluster(h.index))
 		})
@@ -169,8 +171,9 @@ func (h *clusterPart) drainFunc(c *config.Config) func(context.Context) error {
 	return h.proxy.Drain
 }
 
-// sourceAccess returns the network, client options and security settings for connecting to a mirror's source. At two sites, the source has
-// mirrored topics itself, so it is read through this instance's proxy.
+// sourceAccess returns the network, client options and security settings for connecting to a mirror's source. At two sites, the source's
+// topics may themselves be copies, which only the proxy shows as clients see them. So the source is then read through this instance's
+// proxy.
 func (h *clusterPart) sourceAccess(m *config.Mirror) (network.Net, []kgo.Opt, brokerlogin.Security, error) {
 	on, s := h.process.net, m.Source
 	if len(h.parts) == 2 {

@@ -78,7 +78,8 @@ func (h *clusterPart) watchDestination(ctx context.Context) error {
 		switch {
 		case err != nil: // The ledger's reader already reports an unreachable destination.
 		case known == clusterIdentity{}:
-			// The ledger's topic id is taken from the view, because the cluster may have been replaced since the view read the ledger.
+			// The ledger's topic id is taken from this instance's copy of the ledger, and not from the Metadata response. The cluster may
+			// already have been replaced since that copy was read.
 			known = clusterIdentity{cluster: now.cluster, hasLedger: true, ledger: h.view.TopicID()}
 			topics.update(h.view)
 		case now == known:
@@ -174,7 +175,7 @@ func (h *clusterPart) mirrorTopicRemains(ctx context.Context, now clusterIdentit
 			return false
 		}
 		was, ok := ids[t.Topic]
-		if !ok { // The topic was registered after the last check, either in the old ledger or in a new one.
+		if !ok { // The topic's id is not in ids, because the topic was added to the old or the new ledger after the last check.
 			return !now.hasLedger || h.hasLostPartitionState(t.Topic) || !h.view.Fresh()
 		}
 		return was.IsZero() || was == ledger.ID(t.ID)
@@ -187,8 +188,8 @@ func (h *clusterPart) hasLostPartitionState(topic string) (lost bool) {
 	return lost
 }
 
-// mirrorTopicIDs remembers the topic ids that the mirrored topics have on the destination. The ids show whether a topic still exists, or
-// whether a different cluster has a topic of the same name.
+// mirrorTopicIDs remembers the topic ids that the mirrored topics have on the destination. Lockstep compares them with the brokers'
+// metadata to detect that a different cluster, with topics of the same names, has replaced the destination.
 type mirrorTopicIDs struct {
 	version uint64
 	ids     map[string]ledger.ID

@@ -19,8 +19,8 @@ import (
 )
 
 // EmbedProxy starts a proxy without a port inside this process, and returns the options for a Kafka client that connects through it. Such a
-// client sees the cluster's mirrored topics as applications do. Commands need this at two sites, where no listener leads to the cluster
-// that is not in use. Call end after closing the Kafka clients.
+// client sees the cluster's mirrored topics as applications do. Lockstep's command line needs this in an installation at two sites, because
+// no listener there leads to the standby. Call end after closing the Kafka clients.
 func EmbedProxy(ctx context.Context, d config.Destination, timeout time.Duration) (opts []kgo.Opt, end func(), err error) {
 	on := network.Of(ctx)
 	log := slog.New(slog.DiscardHandler)

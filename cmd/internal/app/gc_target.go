@@ -8,9 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// By default, Go lets the heap grow by 100% of the memory in use. In a large mirror, nearly all of that memory is the state of idle
-// partitions, which makes little garbage, so 50% is enough. But the lower target doubles the collector's work when all partitions change at
-// once, and clients may be waiting then. So the default applies again while operators' commands are carried out.
+// These constants tune the garbage collector. By default, Go lets the heap grow by 100% of the memory in use. In a large mirror, nearly all
+// of that memory is the state of idle partitions, which makes little garbage, so 50% is enough.
+//
+// But the lower target doubles the collector's work when all partitions change at once, as in a failover, and clients may be waiting then.
+// So the default applies again while operators' commands are carried out.
 const (
 	defaultGCPercent, lowGCPercent = 100, 50
 

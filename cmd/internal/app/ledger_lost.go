@@ -13,19 +13,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// guardAgainstLedgerLoss checks whether the ledger replaces an earlier ledger that was lost. It calls markReady, which lets the proxy serve
-// clients, once no ledger was lost or the lost ledger's topics are marked as refused. Until ctx ends, it then maintains the backup of
-// offset mappings from which a lost ledger can be rebuilt.
+// guardAgainstLedgerLoss checks whether the cluster had an earlier ledger that was lost. If so, it marks that ledger's topics as lost, so
+// that the proxy refuses requests for them. It then calls markReady, which lets the proxy serve clients. After that, and until ctx ends, it
+// backs up the offset mappings from which a lost ledger can be rebuilt.
 func (h *clusterPart) guardAgainstLedgerLoss(ctx context.Context, markReady func()) {
-	site := restore.Destination{Client: h.client, View: h.view, Writer: h.writer}
+	destination := restore.Destination{Client: h.client, View: h.view, Writer: h.writer}
 	for pauses := backoff.New(100*time.Millisecond, 5*time.Second); ; {
-		lost, err := site.MarkLost(ctx, h.oldLedgerEntries(), markReady)
+		lost, err := destination.MarkLost(ctx, h.oldLedgerEntries(), markReady)
 		if len(lost) > 0 {
 			h.log.Error("the ledger was lost: these topics are refused until an import or a rebuild of the ledger has brought them back. "+
 				"Keep them, because they may hold the only copy of their records", "topics", lost, "command", problem.Run("ledger rebuild"))
 		}
 		if err == nil {
-			site.BackUpFailovers(ctx, h.rf, h.log)
+			destination.BackUpFailovers(ctx, h.rf, h.log)
 		}
 		if ctx.Err() != nil {
 			return

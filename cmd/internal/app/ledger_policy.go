@@ -34,8 +34,8 @@ type unsafeLedgerConfig struct {
 	err error
 }
 
-// errTrimmed means that retention has already deleted ledger entries. The wrong configs are then left in place on purpose: only they keep
-// an instance that starts later from serving clients with an incomplete ledger.
+// errTrimmed means that retention has already deleted ledger entries. Lockstep then leaves the ledger topic's wrong configs in place on
+// purpose. An instance refuses to start with these configs, and would otherwise serve clients from an incomplete ledger.
 var errTrimmed = errors.New("the destination has already deleted entries")
 
 // repairLedgerConfig restores the required configs of the ledger's topic if they are wrong, and returns what it found. It returns nil if
@@ -61,15 +61,15 @@ func (h *clusterPart) repairLedgerConfig(ctx context.Context) *unsafeLedgerConfi
 			changes = append(changes, kadm.AlterConfig{Op: kadm.SetConfig, Name: c.Key, Value: &want})
 		}
 	}
-	before := h.policy.found.Load()
+	before := h.ledgerConfig.found.Load()
 	if len(changes) == 0 {
 		if before != nil && before.err != nil {
-			h.policy.found.Store(nil) // An operator has corrected the configs.
+			h.ledgerConfig.found.Store(nil) // An operator has corrected the configs.
 		}
 		return nil
 	}
 	w.err = h.alterLedgerConfig(ctx, name, changes)
-	h.policy.found.Store(w)
+	h.ledgerConfig.found.Store(w)
 	if w.err == nil {
 		h.log.Warn("the ledger's topic had configs under which it loses entries, and Lockstep has set them back", "had", w.has)
 	} else if before == nil || before.err == nil {
@@ -105,8 +105,9 @@ func (h *clusterPart) alterLedgerConfig(ctx context.Context, name string, change
 
 var errNotAltered = errors.New("the destination refuses the change")
 
-// tolerateUnsafeConfig returns nil if the instance may start although ledger.EnsureTopic has rejected the existing ledger topic with the
-// error rejection. Wrong topic configs alone are no reason to leave clients without a proxy, as long as no entry has been lost.
+// tolerateUnsafeConfig returns nil if the instance may start although ledger.EnsureTopic has rejected the existing ledger topic. rejection
+// is EnsureTopic's error. If only the topic's configs are wrong and no entry has been lost, the instance starts, so that clients have a
+// proxy.
 func (h *clusterPart) tolerateUnsafeConfig(ctx context.Context, rejection error) error {
 	wrong, _ := errors.AsType[*ledger.TopicError](rejection)
 	switch w := h.repairLedgerConfig(ctx); {

@@ -115,7 +115,8 @@ func newListener(c *config.Config, a *app, l *config.Listener, own brokerlogin.S
 		return out, err
 	}
 	if l.TLS.ClientAuth != config.ClientAuthRequired {
-		// This text remains if the destination has no TLS, and only a front's source uses the certificate.
+		// The warning uses this placeholder if the destination has no TLS. The certificate is then used only for a front's connections to
+		// the source.
 		subject := "that of broker_certificate.cert_file"
 		if broker.TLS != nil {
 			subject = broker.TLS.Subject()

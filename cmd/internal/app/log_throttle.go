@@ -109,8 +109,8 @@ func (h *throttlingHandler) key(r slog.Record) (key warningKey, ok bool) {
 
 // causeOf returns a short name for the cause of a persistent error, such as "timeout". It returns "" for errors that are always logged.
 func causeOf(err error) string {
-	var held *brokerlogin.BackoffError
-	if errors.As(err, &held) || errors.Is(err, kerr.SaslAuthenticationFailed) {
+	var backoffErr *brokerlogin.BackoffError
+	if errors.As(err, &backoffErr) || errors.Is(err, kerr.SaslAuthenticationFailed) {
 		return "credentials"
 	}
 	switch name := kconn.Name(err); name {

@@ -80,7 +80,7 @@ func (s *mirrorSlot) Gather() ([]*dto.MetricFamily, error) {
 	return reg.Gather()
 }
 
-// replace schedules another set of mirrors.
+// replace schedules next to replace the running set of mirrors.
 func (s *mirrorSlot) replace(next *mirrorSet) {
 	s.mu.Lock()
 	old := s.next
@@ -121,7 +121,7 @@ func (s *mirrorSlot) nextHasMirrors() bool {
 	return s.next != nil && s.next.manager != nil
 }
 
-// end closes a scheduled set that never ran.
+// end marks that no further set of mirrors will run. If a set is still scheduled, end closes it.
 func (s *mirrorSlot) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -76,7 +76,7 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 		}
 		return sha256.Sum256(bytes.TrimSpace(b))
 	}
-	taken := checksum()
+	applied := checksum()
 	last := checksum()
 	tick := time.NewTicker(filePollInterval)
 	defer tick.Stop()
@@ -90,12 +90,12 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 		case <-tick.C:
 		}
 		now := checksum()
-		settled := now == last && now != taken
+		settled := now == last && now != applied
 		last = now
 		if !signalled && !settled {
 			continue
 		}
-		taken = now
+		applied = now
 		next, err := config.Load(r.Path)
 		if err != nil {
 			a.log.Error("the changed configuration is not taken: everything stays as it was", "err", err)
@@ -107,28 +107,28 @@ func (a *app) reload(ctx context.Context, c *config.Config, r Reload) *config.Co
 
 // applyConfig applies the reloadable settings of next, and returns the configuration that is then in effect.
 func (a *app) applyConfig(running, next *config.Config) *config.Config {
-	taken := []string{}
+	applied := []string{}
 	refused := []string{}
-	ofMirrors := false
+	restartMirrors := false
 	for _, k := range config.Changes(running, next) {
 		switch {
 		case !config.Reloadable(k):
 			refused = append(refused, k)
 			continue
 		case config.RestartsMirrors(k):
-			ofMirrors = true
+			restartMirrors = true
 		}
-		taken = append(taken, k)
+		applied = append(applied, k)
 	}
 	if len(refused) > 0 {
 		a.log.Error("these settings can't be changed while running: restart for them", "keys", refused)
 	}
 	now := running.WithReloadable(next)
 	a.reloadErr.Store(nil)
-	if ofMirrors {
+	if restartMirrors {
 		if err := a.replaceMirrors(now); err != nil {
 			a.log.Error("nothing of the changed configuration is taken, as its mirrors can't be set up: everything stays as it was",
-				"keys", taken, "err", err)
+				"keys", applied, "err", err)
 			a.reloadErr.Store(&err)
 			return running
 		}
@@ -136,8 +136,8 @@ func (a *app) applyConfig(running, next *config.Config) *config.Config {
 	a.proxy.SetLimits(proxyLimits(&now.Limits))
 	a.settings.set(now)
 	switch {
-	case len(taken) > 0:
-		a.log.Info("configuration reloaded", "changed", taken)
+	case len(applied) > 0:
+		a.log.Info("configuration reloaded", "changed", applied)
 	case len(refused) == 0:
 		a.log.Info("configuration read again: nothing has changed")
 	}
@@ -167,9 +167,9 @@ func (a *app) replaceMirrors(c *config.Config) (err error) {
 			continue
 		}
 		h := a.parts[i]
-		h.attachKeeper(set)
+		h.attachEnforcer(set)
 		h.mirrors.replace(set)
-		h.configureKeeper(h.config(c))
+		h.configureEnforcer(h.config(c))
 		h.waves.SetMirrors(set.switchable)
 		h.control.SetMirrors(declaredMirrors(h.config(c)))
 		h.registrar.SetMirrors(fingerprints(h.config(c)))
@@ -237,8 +237,8 @@ type configDiff struct {
 	reported bool
 }
 
-// update replaces the tracked differences with now, which has the differing keys by mirror and instance. It returns the differences that
-// have lasted for configDiffTolerance and that it has not returned before.
+// update replaces the tracked differences with the current ones. now maps each mirror and instance to the keys that differ. update returns
+// each difference once, when the difference has lasted for configDiffTolerance.
 func (d *configDiffs) update(now map[string]map[string][]string, at time.Time) (toReport []*configDiff) {
 	was := *d
 	*d = configDiffs{}

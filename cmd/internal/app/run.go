@@ -151,7 +151,7 @@ func (a *app) run(ctx context.Context, c *config.Config) (*config.Config, error)
 			cancel(err)
 		})
 	}
-	// The stages end in this order, because each depends on the later ones.
+	// The stages are shut down in the order in which they are declared, because each stage depends on the stages below it.
 	watchers := newStage(ctx, fail)
 	mirrors := newStage(ctx, fail)
 	clients := newStage(ctx, fail)
@@ -214,8 +214,8 @@ func (a *app) takeOverFromPredecessor(ctx context.Context, adminAddress string) 
 	}
 	a.log.Info("taking over from the running process")
 	a.process.sockets.EndPredecessor(ctx, a.id)
-	// If the admin address has changed, the old process's registration in the ledger looks like another instance with the same id. So the
-	// loop waits until this process has read the removal of that registration.
+	// If the admin address has changed, the old process's registration in the ledger looks like another instance with the same id. The old
+	// process has removed that registration, so the loop waits until this process has read the removal.
 	gone := time.Now()
 	seemsDuplicate := func(h *clusterPart) bool {
 		_, read := h.view.SyncedSince(gone)
@@ -243,8 +243,8 @@ func (a *app) startBase(base *stage, c *config.Config) {
 			warnMissingID(h.log, c, func(mirror string) bool { return h.uncleanElections(mirror, "") })
 			return h.registrar.Run(ctx)
 		})
-		if h.keeper != nil {
-			base.run(h.keeper.Run)
+		if h.enforcer != nil {
+			base.run(h.enforcer.Run)
 		}
 		base.run(func(ctx context.Context) error {
 			h.compareConfigs(ctx)
@@ -287,7 +287,7 @@ func (a *app) startWatchers(watchers *stage) {
 }
 
 // endWork shuts down the mirrors and the proxy. If the clients can move to other instances, they are disconnected one by one. If they must
-// wait for the next process, they are served until the mirrors have ended, and are then disconnected together, so that their pause is
+// wait for the next process, they are served until the mirrors have ended. They are then disconnected together, so that their pause is
 // short.
 func (a *app) endWork(why error, c *config.Config, mirrors, clients *stage) {
 	socks := a.process.sockets

@@ -46,17 +46,17 @@ func (a *app) newLoginChecker(c *config.Config) (err error) {
 func (h *clusterPart) newMonitor(c *config.Config) {
 	h.selfCheck = &selfCheck{h: h, startupConfig: c}
 	h.clients = clientcheck.New(clientcheck.Options{
-		ID:        h.id,
-		Side:      h.cluster().Side(),
-		View:      h.view,
-		Writer:    h.writer,
-		Table:     &h.needs,
-		Prover:    h.loginChecker,
-		Census:    h.proxy.Census,
-		TryLogins: h.proxy.TryLogins,
-		Logger:    h.log,
-		HasFronts: slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
-		Mirrors:   func() map[string]*switchover.Mirror { return h.waves.Mirrors() },
+		ID:           h.id,
+		Side:         h.cluster().Side(),
+		View:         h.view,
+		Writer:       h.writer,
+		Table:        &h.needs,
+		LoginChecker: h.loginChecker,
+		Census:       h.proxy.Census,
+		TryLogins:    h.proxy.TryLogins,
+		Logger:       h.log,
+		HasFronts:    slices.ContainsFunc(c.Mirrors, func(m config.Mirror) bool { return h.proxy.Front(m.Name) != nil }),
+		Mirrors:      func() map[string]*switchover.Mirror { return h.waves.Mirrors() },
 	})
 	m := monitor.New(monitor.Options{
 		ID:          h.id,

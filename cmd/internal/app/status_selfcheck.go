@@ -60,7 +60,7 @@ func (s *selfCheck) findings() (out verdict.Findings) {
 			out.Add("instance", s.h.id, *t)
 		}
 	}
-	if t := s.h.policy.trouble(); t != nil {
+	if t := s.h.ledgerConfig.trouble(); t != nil {
 		out.Add("", "", *t)
 	}
 	return out
@@ -113,8 +113,8 @@ func (s *selfCheck) needsCheck(now, checked []byte, due time.Time) bool {
 	return false
 }
 
-// setFileTrouble stores the result of checking the configuration file. It also logs a new blocking fault, because the log is the only way
-// to report the fault if the instance's admin token is unusable.
+// setFileTrouble stores the result of checking the configuration file. It also logs a new fault that would keep the instance from
+// restarting. If the fault is an unusable admin token, the log is the only place where an operator can see it.
 func (s *selfCheck) setFileTrouble(t *verdict.Trouble) {
 	was := s.file.Swap(t)
 	if t == nil || !t.Blocks || s.h != s.h.destination() {

@@ -83,7 +83,7 @@ func (a *app) newSwitch(c *config.Config) {
 			h.monitor.JoinSites(monitor.TwoSites{
 				Other:     h.other().monitor,
 				Sites:     a.fronts.Sites,
-				ZeroLoss:  h.keeper.Status,
+				ZeroLoss:  h.enforcer.Status,
 				Migration: c.Mirrors[0].SameOffsets.Enabled,
 			})
 		}
@@ -108,7 +108,8 @@ func (f switchedFront) Clients() switchover.ClientStats {
 	}
 }
 
-// newSwitchMirror returns the description of a mirror that a switch needs: its clusters, its topics and groups, and the checks to run.
+// newSwitchMirror describes a mirror for the code that switches its clients. The description has the mirror's clusters, its topics and
+// groups, and the checks to run before a switch.
 func (h *clusterPart) newSwitchMirror(c *config.Config, m *config.Mirror, o *mirror.MirrorOptions) *switchover.Mirror {
 	out := &switchover.Mirror{
 		Clusters: switchover.Clusters{
@@ -137,8 +138,8 @@ func (h *clusterPart) newSwitchMirror(c *config.Config, m *config.Mirror, o *mir
 	out.Gains = func() []problem.Problem { return h.clients.Gains(m.Name) }
 	out.RetestLogins = func(ctx context.Context) error { return h.clients.RenewLoginReports(ctx, m.Name) }
 	out.LoginResults = func(since time.Time) ([]problem.Problem, int) { return h.clients.CheckMovedClients(m.Name, since) }
-	if h.keeper != nil {
-		out.ReportLoss = h.keeper.Report
+	if h.enforcer != nil {
+		out.ReportLoss = h.enforcer.Report
 	}
 	if o.Groups != nil {
 		out.Group = o.Groups.Filter.Match

@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/enforcer"
 )
 
-// newKeeper creates the keeper, the component that provides zero loss to the clients of the other cluster, whose records h copies. Only an
-// installation at two sites has a keeper.
-func (h *clusterPart) newKeeper(c *config.Config) {
+// newEnforcer creates the component that enforces zero loss for the records that are copied into h's cluster. It protects the clients that
+// use the other cluster. Only an installation at two sites has an enforcer.
+func (h *clusterPart) newEnforcer(c *config.Config) {
 	if !c.TwoWay() {
 		return
 	}
@@ -22,7 +22,7 @@ func (h *clusterPart) newKeeper(c *config.Config) {
 	name := c.Mirrors[0].Name
 	front := h.proxy.Front(name)
 	cluster := sites.Cluster(from.index)
-	h.keeper = enforcer.New(enforcer.Options{
+	h.enforcer = enforcer.New(enforcer.Options{
 		ID:                h.id,
 		Mirror:            name,
 		Cluster:           cluster,
@@ -39,13 +39,13 @@ func (h *clusterPart) newKeeper(c *config.Config) {
 		Recheck:           front.Recheck,
 		Logger:            h.log,
 	})
-	front.Protect(cluster.Side(), h.keeper)
-	h.configureKeeper(c)
+	front.Protect(cluster.Side(), h.enforcer)
+	h.configureEnforcer(c)
 }
 
-// configureKeeper passes the zero_loss settings of c to the keeper.
-func (h *clusterPart) configureKeeper(c *config.Config) {
-	if h.keeper == nil {
+// configureEnforcer passes the zero_loss settings of c to the enforcer.
+func (h *clusterPart) configureEnforcer(c *config.Config) {
+	if h.enforcer == nil {
 		return
 	}
 	m := &c.Mirrors[0]
@@ -53,13 +53,13 @@ func (h *clusterPart) configureKeeper(c *config.Config) {
 		Topics: m.ZeroLoss.ProtectedTopics(), Include: m.Topics.Include, Exclude: m.Topics.Exclude,
 		GoOn: m.ZeroLoss.WithoutStandby == config.WithoutStandbyGoOn, Transactions: m.ZeroLoss.Transactions,
 	}
-	h.keeper.SetSettings(settings, m.Fingerprint())
+	h.enforcer.SetSettings(settings, m.Fingerprint())
 }
 
-// attachKeeper connects a set of mirrors to the zero-loss keeper. The mirrors must not be running yet.
-func (h *clusterPart) attachKeeper(set *mirrorSet) {
-	if h.keeper != nil && set.manager != nil {
-		set.manager.Protect(h.keeper.Journal(), h.keeper.Protects, h.keeper)
+// attachEnforcer connects a set of mirrors to the zero-loss enforcer. The mirrors must not be running yet.
+func (h *clusterPart) attachEnforcer(set *mirrorSet) {
+	if h.enforcer != nil && set.manager != nil {
+		set.manager.Protect(h.enforcer.Journal(), h.enforcer.Protects, h.enforcer)
 	}
 }
 
@@ -68,19 +68,19 @@ func (h *clusterPart) ownFindings() verdict.Findings {
 	var dropped verdict.Findings
 	count, last := h.proxy.DroppedCommits(h.cluster().Side())
 	dropped.AddDroppedCommits(count, last, time.Now())
-	if h.keeper == nil {
+	if h.enforcer == nil {
 		return slices.Concat(h.selfCheck.findings(), h.clients.FindingsWithoutFront(), dropped)
 	}
-	return slices.Concat(h.selfCheck.findings(), h.keeper.Stalls(), dropped)
+	return slices.Concat(h.selfCheck.findings(), h.enforcer.Stalls(), dropped)
 }
 
-// lift passes a request to lift the hold to the zero-loss keepers of both clusters, because the clients may be on either cluster.
+// lift passes a request to lift the hold to the zero-loss enforcers of both clusters, because the clients may be on either cluster.
 func (a *app) lift(ctx context.Context, r enforcer.LiftRequest) (*enforcer.LiftReport, error) {
-	var keepers []*enforcer.Keeper
+	var enforcers []*enforcer.Enforcer
 	for _, h := range a.parts {
-		if h.keeper != nil {
-			keepers = append(keepers, h.keeper)
+		if h.enforcer != nil {
+			enforcers = append(enforcers, h.enforcer)
 		}
 	}
-	return enforcer.Lift(ctx, keepers, r)
+	return enforcer.Lift(ctx, enforcers, r)
 }

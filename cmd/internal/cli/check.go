@@ -69,7 +69,8 @@ func printFindings(cmd *cobra.Command, findings []check.Finding, offline bool) e
 	var commands problem.Commands
 	texts := map[check.Level][]string{}
 	for _, f := range findings {
-		if f.What == "stamp" { // The JSON output keeps the name "stamp", because that name has been released.
+		if f.What == "stamp" {
+			// Show the finding "stamp" under a plainer name. The JSON output keeps "stamp", because earlier releases use that name.
 			f.What = "test batch"
 		}
 		if f.Unknown != "" {

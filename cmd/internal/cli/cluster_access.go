@@ -31,8 +31,8 @@ import (
 // ledgerReadTimeout limits the time for the first read of the destination's ledger.
 const ledgerReadTimeout = 2 * time.Minute
 
-// withView calls f with an in-memory copy of the destination's ledger, which is kept up to date while f runs. The updates continue after an
-// interrupt, so that f can finish cleanly.
+// withView calls f with an in-memory copy of the destination's ledger, and keeps that copy up to date while f runs. The updates continue
+// after Ctrl-C, so that f can finish cleanly.
 func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) error {
 	ctx, cancel := transit.WithTimeout(ctx, ledgerReadTimeout)
 	defer cancel()
@@ -44,8 +44,8 @@ func withView(ctx context.Context, dest []kgo.Opt, f func(*ledger.View) error) e
 	return f(view)
 }
 
-// groupWithDefault returns a parent command whose subcommands are first and more. If the user gives no subcommand, the parent command runs
-// first.
+// groupWithDefault returns a parent command with subcommands: the command that first creates, and the commands in more. If the user gives
+// no subcommand, the parent behaves like the command that first creates.
 func groupWithDefault(first func() *cobra.Command, name, short string, more ...*cobra.Command) *cobra.Command {
 	cmd := first()
 	long := fmt.Sprintf("%s. Without a subcommand it does the same as lockstep %s %s.", short, name, cmd.Use)
@@ -112,7 +112,7 @@ func (d *partitionFlags) load(ctx context.Context) (c *config.Config, dest []kgo
 func (d *partitionFlags) selectsTopic(topic string) bool {
 	switch {
 	case ledger.IsDrillTopic(topic):
-		// A drill fails its stand-in topic over and deletes the topic on purpose. So the topic's records need no export or repair.
+		// This is a drill's stand-in topic. The drill fails it over and deletes it on purpose, so its records need no export or repair.
 		return false
 	case len(d.sel.Topics) > 0 && !slices.Contains(d.sel.Topics, topic):
 		// --topic was given, but not with this topic.
@@ -149,8 +149,8 @@ func (d *partitionFlags) filter(all []*ledger.Partition) (out []*ledger.Partitio
 	return out, nil
 }
 
-// setUpExport turns cmd into an export command. The command calls write with an encoder of JSON lines, which go to standard output or to
-// the file given with --output.
+// setUpExport turns cmd into an export command. The command passes a JSON encoder to the function write. The encoder's output goes to the
+// file given with --output, or else to standard output.
 func (d *partitionFlags) setUpExport(cmd *cobra.Command, write func(context.Context, *json.Encoder) error) *cobra.Command {
 	d.register(cmd)
 	output := cmd.Flags().StringP("output", "o", "",

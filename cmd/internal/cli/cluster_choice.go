@@ -25,8 +25,8 @@ import (
 
 // In an installation at two sites, each command treats one of the two clusters as the destination. This file chooses that cluster.
 
-// defaultCluster is the rule for which of the two clusters a command treats as the destination if the user gives no --cluster: the cluster
-// with the clients, the cluster without them, or no default at all.
+// defaultCluster is an enum that says which of two clusters a command acts on if the user gives no --cluster. The choices are the cluster
+// that the clients use, the other cluster, or no default at all.
 type defaultCluster int
 
 const (
@@ -89,8 +89,8 @@ func addClusterFlag(cmd *cobra.Command) {
 	}
 }
 
-// chooseDestination chooses the cluster on which the command acts: the cluster given with --cluster, or else the default r. It returns a
-// configuration that has the chosen cluster as its destination.
+// chooseDestination chooses the cluster on which the command acts. That is the cluster given with --cluster, or else the cluster that the
+// rule r selects. It returns a configuration that has the chosen cluster as its destination.
 func chooseDestination(ctx context.Context, c *config.Config, r defaultCluster) (*config.Config, error) {
 	s := invocationOf(ctx)
 	i := int(sites.Second)
@@ -102,7 +102,7 @@ func chooseDestination(ctx context.Context, c *config.Config, r defaultCluster) 
 		if err != nil {
 			return nil, &usageError{fmt.Errorf("--cluster: %w", err)}
 		}
-	case !c.TwoWay(): // only the destination has a ledger
+	case !c.TwoWay(): // Lockstep mirrors in one direction only, so only the configured destination has a ledger.
 	case r == noDefaultCluster:
 		return nil, &usageError{fmt.Errorf("each cluster has a ledger: add --cluster %s or --cluster %s", names[0], names[1])}
 	default:
@@ -124,7 +124,8 @@ func chooseDestination(ctx context.Context, c *config.Config, r defaultCluster) 
 	return c.MirroringInto(i), nil
 }
 
-// secondLedgerTimeout is how long a command waits for the second cluster's ledger after it has read the first cluster's ledger.
+// secondLedgerTimeout applies when a command reads both clusters' ledgers in parallel. Once one ledger has been read, it limits the wait
+// for the remaining ledger.
 const secondLedgerTimeout = 5 * time.Second
 
 func clusterInUse(ctx context.Context, c *config.Config, mirror string) (_ sites.Cluster, views [2]*ledger.View, _ error) {

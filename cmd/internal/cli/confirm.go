@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// isInteractive reports whether both standard input and standard output are terminals. Otherwise no person could reply to a prompt, because
-// a script runs the command or the output is redirected.
+// isInteractive reports whether a person can reply to a prompt. That requires both standard input and standard output to be terminals,
+// which is not the case in a script or with redirected output.
 func isInteractive(cmd *cobra.Command) bool {
 	return isTerminal(cmd.InOrStdin()) && isTerminal(cmd.OutOrStdout())
 }

@@ -74,7 +74,7 @@ to read on the destination. The age is the time since the offset was last in ste
 			err = c.Get(cmd.Context(), "/v1/partitions", q, &got)
 			var ce *control.Error
 			if errors.As(err, &ce) && ce.Kind == control.NotFound && len(got.Topics) > 0 {
-				// This is no error, because got.Topics explains why there are no partitions.
+				// Finding no partitions is not an error in this case, because got.Topics says why the selected topics are not mirrored.
 				got.Partitions = []control.Partition{}
 				err = nil
 			}
@@ -135,7 +135,9 @@ func summarisePartitions(ps []control.Partition) (t problem.Text) {
 	case len(count) == 1:
 		s = fmt.Sprintf("%s are %s.", formatPartitionCount(topics), ps[0].State)
 	}
-	if idle > 0 { // The state MIRRORING alone would wrongly suggest that these partitions are being copied.
+	if idle > 0 {
+		// Some partitions are MIRRORING, but the source's end offset is unknown for them. Say so, because the state alone would suggest
+		// that they are being copied.
 		s = t.Commands.Sprintf("%s, but nothing is heard from the source for %s; %s says why.",
 			strings.TrimSuffix(s, "."), plural.Of(idle, "partition"), problem.Run("status"))
 	}
@@ -198,8 +200,8 @@ func addWarnings(a *textOutput, ws []control.Warning) {
 	a.listRemarks(iconWarning, all)
 }
 
-// addPartitions adds the partitions that need attention or that lag to the output, the worst first. It adds all partitions if named is
-// true, which means that the user selected their topics explicitly.
+// addPartitions adds a table of partitions to the output. If the user has selected topics explicitly (named is true) or gave --wide, the
+// table has all partitions. Otherwise it has only the partitions that lag or need attention, the worst first.
 func addPartitions(a *textOutput, ps []control.Partition, named bool) {
 	unusual := func(p control.Partition) bool {
 		// A partition is unusual if it has an error, waits for something, or is neither MIRRORING nor STOPPED. Unusual partitions are
@@ -213,8 +215,8 @@ func addPartitions(a *textOutput, ps []control.Partition, named bool) {
 			remarks.add(partitionName(p), a.commands.AddFrom(partitionRemarks(p)))
 			continue
 		}
-		// Partitions with the same remark share one list entry. So the remark omits the details that differ between partitions with the
-		// same problem: counts and the topic's name.
+		// Partitions with the same remark share one list entry. So that partitions with the same problem get the same remark, omit the
+		// counts and the topic's name.
 		p.Retries = 0
 		if p.Error != "" {
 			p.Truncation = nil

@@ -45,13 +45,13 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 	if asJSON {
 		return printJSON(cmd.OutOrStdout(), got)
 	}
-	away, err := unreachableSourceWarnings(cmd, c, q.Get("mirror"))
+	sourceWarnings, err := unreachableSourceWarnings(cmd, c, q.Get("mirror"))
 	if err != nil {
 		return err
 	}
-	a := newOutput(cmd, "%s", summariseGroupOffsets(got.Groups, len(away) > 0))
-	// The table lists every offset if the user gave --wide, or selected groups or topics. Otherwise it lists only the offsets that Lockstep
-	// has not copied from the source, which would be hard to find among the many synced offsets.
+	a := newOutput(cmd, "%s", summariseGroupOffsets(got.Groups, len(sourceWarnings) > 0))
+	// The table lists every offset if the user gave --wide, or selected groups or topics. Otherwise it lists only the offsets that are out
+	// of sync with the source. These would be hard to find among the many synced offsets.
 	groupsNamed := g.regex != "" || len(g.names) > 0
 	named := a.wide || groupsNamed || selectsTopics(q)
 	header := table.Row{"mirror", "group", "topic", "partition", "source offset", "offset here", "epoch", "lag", "state", "age", "notes"}
@@ -78,7 +78,7 @@ func describeGroups(cmd *cobra.Command, c *admin.Client, q url.Values, g groupFl
 	if !a.wide {
 		a.listRemarks(iconWarning, failures)
 	}
-	a.list(iconWarning, away)
+	a.list(iconWarning, sourceWarnings)
 	if len(rows) < len(got.Groups) {
 		a.wideHint("every offset")
 	}

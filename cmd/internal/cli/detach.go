@@ -38,7 +38,8 @@ Exit codes: 0 done or ready, 1 failed or not ready, 2 wrong usage.`
 // detachProgressInterval is the minimum time between two progress lines of a detach. It doesn't apply with --wide.
 const detachProgressInterval = 2 * time.Second
 
-// detachFlags holds the flags of `lockstep detach` and `lockstep detach table`. Its methods run the detach and print the result.
+// detachFlags holds the flags of `lockstep detach`, which hands failed-over topics to the brokers so that their clients no longer need
+// Lockstep. Its methods run the command and its subcommand `table`, and print the result.
 type detachFlags struct {
 	partitionFlags
 	options             detach.Options

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// maxGroupWarnings is how many groups are listed without --wide in the warning about commit metadata. The limit is low because each group
-// takes several lines.
+// maxGroupWarnings limits the warnings about consumer groups that could skip records after a detach. It doesn't apply with --wide. The
+// limit is low because each warning takes several lines.
 const maxGroupWarnings = 3
 
 // addGroupWarnings warns of the groups that could skip records after a detach, because the metadata of their commits may refer to the old

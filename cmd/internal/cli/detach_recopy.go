@@ -102,13 +102,13 @@ func (d *recopyFlags) print(cmd *cobra.Command, results []*detach.Recopy, ready 
 	if d.asJSON {
 		return printJSON(cmd.OutOrStdout(), map[string]any{"ready": ready, "topics": results})
 	}
-	var done, left []string
+	var done, blocked []string
 	var obstacles remarkList
 	for _, r := range results {
 		if len(r.Obstacles) == 0 {
 			done = append(done, r.Topic)
 		} else {
-			left = append(left, r.Topic)
+			blocked = append(blocked, r.Topic)
 		}
 		for _, text := range r.Obstacles {
 			obstacles.add(r.Topic, text)
@@ -121,11 +121,11 @@ func (d *recopyFlags) print(cmd *cobra.Command, results []*detach.Recopy, ready 
 	case d.options.Check && ready:
 		a = newOutput(cmd, "Ready to copy %s again: %s.", plural.Of(len(done), "topic"), listSome(done))
 	case d.options.Check || len(done) == 0:
-		a = newOutput(cmd, "Not ready to copy %s again. Nothing was changed.", listSome(left))
+		a = newOutput(cmd, "Not ready to copy %s again. Nothing was changed.", listSome(blocked))
 	case ready:
 		a = newOutput(cmd, "Lockstep copies %s again.", listSome(done))
 	default:
-		a = newOutput(cmd, "Lockstep copies %s again, but not %s.", listSome(done), listSome(left))
+		a = newOutput(cmd, "Lockstep copies %s again, but not %s.", listSome(done), listSome(blocked))
 	}
 	for _, r := range results {
 		a.commands.Add(r.Commands...)

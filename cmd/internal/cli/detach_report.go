@@ -19,11 +19,13 @@ import (
 // detachSummary is the summary of the per-topic reports of one `lockstep detach`. It groups the topics by outcome, so that the command can
 // print its result and the next steps.
 type detachSummary struct {
-	// These list the topics that keep their offsets, the topics whose offsets are translated, and the topics that an obstacle blocks.
+	// offsetsKept lists the topics whose clients keep their offsets, and translated the topics whose offsets are converted to the brokers'
+	// offsets. blocked lists the topics for which the command can't proceed.
 	offsetsKept, translated, blocked []string
 	// shifted lists the topics in offsetsKept whose records from before the detach have different offsets at the brokers.
 	shifted []string
-	// waitingPartitions counts the partitions in which offsets that are stored outside of groups may not be valid at the brokers yet.
+	// waitingPartitions counts the partitions for which some applications must not move to the brokers yet. These applications store
+	// offsets outside of consumer groups, and such offsets may not be valid at the brokers yet.
 	waitingPartitions int
 	groups            []string // groups that could skip records at the brokers
 	// allDetached is true if every topic is detached. anyUnfinished is true if the detach or undo of some topic is unfinished.
@@ -55,8 +57,8 @@ func summariseDetach(reports []*detach.Report) detachSummary {
 	return s
 }
 
-// describeOffsets returns a sentence about the topics that are detached while their clients keep running. The sentence says which of these
-// topics have the same offsets at the brokers as through Lockstep.
+// describeOffsets returns a sentence about the topics in s.offsetsKept, which are detached without stopping their clients. The sentence
+// says in which topics the older records have the same offsets at the brokers as through Lockstep.
 func (s detachSummary) describeOffsets() string {
 	same := len(s.offsetsKept) - len(s.shifted)
 	jump := "The older records of " + listSome(s.shifted) + " have other offsets at the brokers"
@@ -182,7 +184,7 @@ func (d *detachFlags) addNextSteps(a *textOutput, s detachSummary) {
 	}
 }
 
-func waitText(a *textOutput, w detach.Wait) string {
+func waitText(a *textOutput, w detach.PartitionWait) string {
 	switch {
 	case len(w.Readers) > 0:
 		quoted := make([]string, len(w.Readers))
@@ -242,7 +244,8 @@ func (d *detachFlags) printTopic(a *textOutput, r *detach.Report) {
 			rows = append(rows, table.Row{m.Group, o.Partition, o.Old, o.New})
 		}
 	}
-	// The groups' new offsets are not shown while a rewrite is pending, because the rewrite will change them.
+	// With --rewrite, Lockstep first writes the topic again without its hidden records, which changes the offsets. So don't show the
+	// groups' new offsets while that rewrite is pending.
 	if !d.options.Rewrite || len(r.Differences) == 0 {
 		a.table(table.Row{"group", "partition", "through Lockstep", "at the brokers"}, rows)
 	}

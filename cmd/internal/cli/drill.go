@@ -59,7 +59,7 @@ Exit codes: 0 passed, 1 failed, 2 wrong usage.`,
 	f.IntVar(&d.opts.MaxPartitions, "max-partitions", 200, "most partitions of all stand-ins together")
 	f.Int64Var(&d.opts.Newest, "compare", 1000, "how many of the newest offsets of each named partition to compare; 0: all")
 	f.DurationVar(&d.opts.StepTimeout, "timeout", 2*time.Minute, "how long each step may take")
-	f.DurationVar(&d.opts.Silence, "undo-after", 30*time.Second,
+	f.DurationVar(&d.opts.HeartbeatTimeout, "undo-after", 30*time.Second,
 		"how long the instances wait for a silent drill before they remove its topics")
 	jsonFlag(cmd, &d.json)
 	cmd.MarkFlagsMutuallyExclusive("topic", "regex", "all")
@@ -70,7 +70,7 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 	o := &d.opts
 	out := cmd.OutOrStdout()
 	switch {
-	case o.StepTimeout < time.Second, o.Silence < time.Second:
+	case o.StepTimeout < time.Second, o.HeartbeatTimeout < time.Second:
 		return &usageError{errors.New("--timeout and --undo-after must be at least 1s")}
 	case o.MaxPartitions < 1, o.Newest < 0:
 		return &usageError{errors.New("--max-partitions must be at least 1, and --compare at least 0")}
@@ -133,15 +133,16 @@ func (d *drillFlags) run(cmd *cobra.Command) error {
 // configure fills in the options that come from the configuration.
 func (d *drillFlags) configure(ctx context.Context, conf *config.Config) error {
 	o := &d.opts
-	sides, err := comparisonClients(ctx, conf, d.parts.sel.Mirror, d.where)
+	clients, err := comparisonClients(ctx, conf, d.parts.sel.Mirror, d.where)
 	if err != nil {
 		return err
 	}
-	o.Source = sides.Source
-	o.Proxy = sides.Destination
+	o.Source = clients.Source
+	o.Proxy = clients.Destination
 	o.Mirror = cmp.Or(d.parts.sel.Mirror, conf.Mirrors[0].Name)
 	if len(d.parts.sel.Topics) == 0 || len(conf.Mirrors) > 1 {
-		// If there is only one mirror and the user gave --topic, don't filter by mirror: the topic may belong to one of the mirror's waves.
+		// Restrict the selection to the drill's mirror. The exception is --topic in a configuration with a single mirror, because that
+		// topic may belong to one of the mirror's waves.
 		d.parts.sel.Mirror = o.Mirror
 	}
 	if g := conf.MirrorNamed(o.Mirror).Groups; g.Enabled {

@@ -65,8 +65,8 @@ func (e *runError) Error() string {
 }
 func (e *runError) Unwrap() error { return e.err }
 
-// wrapRunFuncs wraps the RunE function of each command below cmd. The wrapper begins an invocation, formats the output for people, and
-// wraps a returned error in a runError.
+// wrapRunFuncs wraps the RunE function of each command below cmd. The wrapper stores the run's state (an [invocation]) in the context, and
+// makes the output readable for people. It also wraps a returned error in a [runError].
 func wrapRunFuncs(cmd *cobra.Command) {
 	for _, c := range cmd.Commands() {
 		wrapRunFuncs(c)

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// exportFile is the temporary file into which an export is written, and which is finally renamed to the path given with --output. An
-// earlier export at that path stays untouched until the new export is on disk, because the earlier export may be the only copy of its data.
+// exportFile is a temporary file that receives an export of records or of the ledger. It is renamed to the --output path only when it is on
+// disk. So an earlier export at that path, which may be the only copy of its data, stays intact until then.
 type exportFile struct {
 	*os.File
 	path    string
@@ -58,8 +58,8 @@ func (o *exportFile) discard() {
 	_ = os.Remove(o.Name())
 }
 
-// commit syncs the temporary file and renames it to the export's path. If replaces is false, an earlier export at that path is first
-// renamed, and commit returns the earlier export's new name.
+// commit syncs the temporary file and renames it to the export's path. If replaces is true, this overwrites an earlier export at that path.
+// Otherwise commit first renames the earlier export, and returns its new name.
 func (o *exportFile) commit(replaces bool) (kept string, err error) {
 	if err := errors.Join(o.Sync(), o.Close()); err != nil {
 		return "", err

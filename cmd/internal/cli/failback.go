@@ -30,7 +30,7 @@ partitions that mirror already or are PAUSED.`)
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "only say how much would be hidden")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		// The preview shows which records the failback would truncate. A dry run ends after the preview. A real failback shows the preview
-		// and prompts for confirmation only if a person is at the terminal. With --json, a script is reading the output.
+		// and prompts for confirmation only if a person is at the terminal. --json is taken to mean that a script runs the command.
 		if dryRun || (!v.json && isInteractive(cmd)) {
 			if goOn, err := previewFailback(cmd, v, dryRun); !goOn {
 				return err

@@ -49,7 +49,8 @@ func printFailbackPreview(cmd *cobra.Command, p *control.Preview) error {
 	a.commands.Add(p.Commands...)
 	for i, effect := range p.Effects {
 		if p.SourceCommand != nil && i == len(p.Effects)-1 {
-			// This command line is meant for the other cluster's Lockstep, so the flags that locate this Lockstep must not be added to it.
+			// The last effect is a command line to run against the other cluster's Lockstep. So this command's --config or --admin must not
+			// be added to it.
 			effect = "  $ " + effect
 		}
 		a.printf("%s", effect)

@@ -48,8 +48,8 @@ type failoverProgress struct {
 const (
 	// progressRepeatInterval is how often an unchanged progress line is printed again.
 	progressRepeatInterval = 10 * time.Second
-	// maxWriterTopics is how many topics the progress lines report as still being written to on the source. The command's final output
-	// lists the remaining topics.
+	// maxWriterTopics limits how many topics are reported during a failover because producers still write to them on the source. The
+	// command's final output lists the remaining topics.
 	maxWriterTopics = 3
 )
 
@@ -61,7 +61,7 @@ func (p *failoverProgress) print(cmd *cobra.Command, req control.Request, r *con
 	done := 0
 	catching := 0
 	filling := 0
-	trouble := ""
+	firstError := ""
 	for _, o := range r.Partitions {
 		switch {
 		case o.Outcome == control.OutcomeDone:
@@ -71,8 +71,8 @@ func (p *failoverProgress) print(cmd *cobra.Command, req control.Request, r *con
 		case o.CatchingUp:
 			catching++
 		}
-		if trouble == "" && o.CatchingUp && o.Error != "" {
-			trouble = fmt.Sprintf(" (%s: %s)", partitionName(o.Partition), o.Error)
+		if firstError == "" && o.CatchingUp && o.Error != "" {
+			firstError = fmt.Sprintf(" (%s: %s)", partitionName(o.Partition), o.Error)
 		}
 	}
 	if catching > 0 && !p.hinted {
@@ -88,7 +88,7 @@ func (p *failoverProgress) print(cmd *cobra.Command, req control.Request, r *con
 		}
 	}
 	line := fmt.Sprintf("%d of %s failed over; %s%s",
-		done, plural.Of(len(r.Partitions), "partition"), failoverActivity(cmd, r, done, catching, filling), trouble)
+		done, plural.Of(len(r.Partitions), "partition"), failoverActivity(cmd, r, done, catching, filling), firstError)
 	if line != p.lastLine || time.Since(p.printedAt) >= progressRepeatInterval {
 		p.lastLine = line
 		p.printedAt = time.Now()

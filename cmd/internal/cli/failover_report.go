@@ -82,7 +82,7 @@ func withoutToday(at string) string {
 	return strings.TrimPrefix(at, time.Now().UTC().Format(time.DateOnly)+"T")
 }
 
-// failoverRemarks returns the remarks on what one failed-over partition may be missing. It omits the details that
+// failoverRemarks returns a text that says which records one failed-over partition may be missing. It omits the details that
 // [failoverSummary.describeLoss] reports for all partitions together.
 func failoverRemarks(p control.Partition) string {
 	var out, txns []string
@@ -124,8 +124,9 @@ type failoverSummary struct {
 	//   - keysMissing: compaction may have removed the values of some keys.
 	//   - trimmed: the destination's retention has deleted records that the source still has.
 	unreachable, timeUnknown, uncompared, partialTxns, keysMissing, trimmed int
-	// asOf is the time up to which all partitions with a known time have the records that the source acknowledged. unreachableAsOf is the
-	// same time, but only over the partitions whose source didn't respond during the failover.
+	// asOf is the time up to which the copy is complete: the destination has every record that the source acknowledged before then.
+	// Partitions for which no such time is known are ignored. unreachableAsOf is the corresponding time for only the partitions whose
+	// source didn't respond during the failover.
 	asOf, unreachableAsOf time.Time
 }
 

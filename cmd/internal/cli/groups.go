@@ -137,7 +137,8 @@ func summariseGroupReport(r *control.GroupReport) string {
 	return describeSyncedGroups(r.InSync, r.NotInSync) + "."
 }
 
-// addGroups adds the groups' offsets that are out of sync with the source to the output, with advice on what to do about them.
+// addGroups adds a table to the output that lists the committed offsets that are out of sync with the source. It also adds advice on what
+// to do about them.
 func addGroups(a *textOutput, r *control.GroupReport) {
 	if r == nil {
 		return

@@ -16,8 +16,8 @@ type helpSection struct {
 	verbs []string
 }
 
-// helpSections returns the sections of the help in order. The first section has the commands that the guides to migration and to disaster
-// recovery use.
+// helpSections returns the sections of the help in order. The first section lists the commands that appear in the manual's two guides, for
+// migration and for disaster recovery.
 func helpSections() []helpSection {
 	return []helpSection{
 		{"The verbs of the guides:", []string{"init", "check", "serve", "status", "switch", "failback", "diverged", "detach"}},

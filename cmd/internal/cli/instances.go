@@ -79,7 +79,8 @@ func addInstances(a *textOutput, is []control.Instance) {
 	a.list(iconWarning, waits)
 }
 
-// formatLedgerLag formats the number of records in the ledger topic that an instance has not acknowledged yet.
+// formatLedgerLag formats how far an instance is behind in reading the ledger. records counts the partition states in the ledger that the
+// instance has not acknowledged, and is negative before its first acknowledgement.
 func formatLedgerLag(records int64) string {
 	switch {
 	case records < 0:

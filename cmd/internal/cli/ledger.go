@@ -110,8 +110,8 @@ func saveLedger(cmd *cobra.Command, x *restore.Export, path string) error {
 	return a.flush()
 }
 
-// ledgerEntries reads the ledger's entries from the brokers. If the ledger is lost there, ledgerEntries returns the entries that a running
-// instance still has in memory, and sets remembered.
+// ledgerEntries reads the ledger's entries from the brokers. If the brokers have lost the ledger, ledgerEntries fetches the entries that a
+// running instance still has in memory. The result remembered is then true.
 func (t *adminFlags) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Opt) (entries []ledger.Entry, remembered bool, err error) {
 	ctx := cmd.Context()
 	name, err := ledger.Locate(ctx, cl)
@@ -179,7 +179,7 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 			if err != nil {
 				return fmt.Errorf("--input: %w", err)
 			}
-			return withRescueSite(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s restore.Destination) error {
+			return withRestoreDestination(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s restore.Destination) error {
 				outcomes, err := s.Import(cmd.Context(), &x, trust)
 				if err != nil {
 					return err
@@ -207,9 +207,9 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 	return cmd
 }
 
-// withRescueSite calls f with a reader and a writer of the destination's ledger. Like an instance at startup, it first creates the ledger
-// topic if that is missing, and flags the partitions whose ledger entries are lost.
-func withRescueSite(ctx context.Context, d *partitionFlags, f func(*config.Config, restore.Destination) error) error {
+// withRestoreDestination calls f with a reader and a writer of the destination's ledger, so that f can restore lost entries. Like an
+// instance at startup, it first creates the ledger topic if that is missing, and flags the partitions whose entries are lost.
+func withRestoreDestination(ctx context.Context, d *partitionFlags, f func(*config.Config, restore.Destination) error) error {
 	d.defaultCluster = noDefaultCluster
 	c, dest, err := d.load(ctx)
 	if err != nil {

@@ -42,7 +42,7 @@ func ledgerRebuildCommand() *cobra.Command {
 			return &usageError{errors.New("--clients-on takes source or destination")}
 		}
 		ctx := cmd.Context()
-		return withRescueSite(ctx, &d, func(c *config.Config, s restore.Destination) error {
+		return withRestoreDestination(ctx, &d, func(c *config.Config, s restore.Destination) error {
 			topics, err := lostTopicOrigins(ctx, c, &d, s.View)
 			if err != nil {
 				return err
@@ -143,18 +143,18 @@ func sourceMetadata(ctx context.Context, c *config.Config, m *config.Mirror) (md
 	return md
 }
 
-// clientLocations returns which cluster the clients of each front use, keyed by the front's mirror. It covers only the fronts for which the
-// ledger has lost this information.
+// clientLocations determines which cluster the clients of each front use, if the ledger has lost that information. The result is keyed by
+// the name of the front's mirror.
 //
-// If every rebuilt partition was still being mirrored, the clients are on the source. Otherwise the operator must say where the clients are
-// with --clients-on, whose value is clientsOn.
+// clientsOn is the value of --clients-on, and decides if it is set. Without it, the clients are taken to be on the source if every rebuilt
+// partition was still being mirrored. Otherwise clientLocations fails.
 func clientLocations(c *config.Config, view *ledger.View, result *restore.RebuildResult, clientsOn string) (map[string]epoch.Side, error) {
 	out := map[string]epoch.Side{}
 	mirrored := !slices.ContainsFunc(result.Outcomes, func(o restore.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
 	for _, l := range c.Listeners {
 		switch {
 		case l.FrontMirror == "":
-			// This listener is not a front, because Cutover is empty. Such a listener always leads to the destination.
+			// This listener is not a front, so its clients always use the destination.
 		case c.TwoWay():
 			// Both clusters have a ledger, and the other cluster's ledger still says which cluster the clients use.
 		case view.ClientLocation(l.FrontMirror).Known:

@@ -100,7 +100,7 @@ func addMirrors(a *textOutput, ms []control.MirrorStatus) {
 	a.listRemarks(iconWarning, remarks)
 }
 
-// mirrorLag formats a mirror's lag, and says if it is unknown for some partitions.
+// mirrorLag formats a mirror's lag. If the lag of some partitions is unknown, the text says so.
 func mirrorLag(m control.MirrorStatus) string {
 	switch {
 	case m.Unmeasured == 0:

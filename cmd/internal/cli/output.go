@@ -21,7 +21,7 @@ const (
 const maxEntries = 5
 
 // These constants limit the height of lists on a terminal. A list ends reservedLines lines before the screen is full, to leave room for the
-// rest of the output. But however small the terminal is, the output may have minOutputLines lines.
+// rest of the output. Output of up to minOutputLines lines is never shortened for its height, even on a small terminal.
 const (
 	minOutputLines = 24
 	reservedLines  = 6
@@ -33,8 +33,9 @@ type textOutput struct {
 	cmd  *cobra.Command
 	wide bool
 	text strings.Builder
-	// commands holds the command lines that the output's sentences may suggest. Only these command lines are completed with the operator's
-	// flags, and are listed in full below a table that mentions them.
+	// commands holds the command lines that the output may suggest to the operator. When a sentence mentions one of them, flags such as
+	// --config are added to it. When a table mentions one, it is listed in full below the table. Other text in backticks is not treated as
+	// a command line.
 	commands commandSet
 }
 
@@ -87,7 +88,8 @@ func (a *textOutput) list(icon string, texts []string) {
 	a.addLimited(len(texts), maxEntries, func(i int) { a.entry(icon, texts[i]) })
 }
 
-// addLimited calls add for the first few of n entries, as limit allows, and then adds a line that counts the omitted entries.
+// addLimited adds a list of n entries to the output, by calling add for each entry. Without --wide, it stops after about limit entries, and
+// adds a line that counts the omitted entries.
 //
 // On a terminal, an entry that would scroll the command's result off the screen is removed again, unless it is the first entry. The height
 // of an entry is known only after it has been added, because the entry may quote a broker's message.
@@ -159,8 +161,8 @@ type remarkList struct {
 	names map[string][]string
 }
 
-// add records that the remark text applies to name. It ignores an empty text. It also ignores name if that is the name that was last added
-// for the same text.
+// add records that the remark text applies to name. It does nothing if text is empty, or if the previous call with this text had the same
+// name.
 func (l *remarkList) add(name, text string) {
 	if l.names == nil {
 		l.names = map[string][]string{}

@@ -74,7 +74,8 @@ func formatFlag(f *pflag.Flag) (name, def string) {
 	return name, def
 }
 
-// commonFlagThreshold is how many commands must share a flag for the brief reference to list the flag only once, under "Common flags".
+// commonFlagThreshold applies to the brief command-line reference. A flag that at least this many commands share is listed only once, under
+// "Common flags".
 const commonFlagThreshold = 5
 
 // briefReference returns the manual's command-line reference. The page describes each command in one line, followed by the flags and exit

@@ -47,29 +47,29 @@ func divergedListCommand() *cobra.Command {
 				diverged.Range
 			}
 			rows := []row{}
-			foreign := 0
-			open, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
+			unknownBatches := 0
+			incomplete, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 				rs, err := s.Ranges(cmd.Context())
 				for _, r := range rs {
 					rows = append(rows, row{p.Topic, p.Partition, r})
 				}
-				foreign += s.Unknown()
+				unknownBatches += s.Unknown()
 				return err
 			})
 			if err != nil {
 				return err
 			}
 			if asJSON {
-				result := map[string]any{"ranges": rows, "unknown_batches": foreign}
-				if len(open) > 0 {
-					result["unjudged"] = open
+				result := map[string]any{"ranges": rows, "unknown_batches": unknownBatches}
+				if len(incomplete) > 0 {
+					result["unjudged"] = incomplete
 				}
-				return errors.Join(printJSON(cmd.OutOrStdout(), result), incompleteScanError(open))
+				return errors.Join(printJSON(cmd.OutOrStdout(), result), incompleteScanError(incomplete))
 			}
-			if len(rows) == 0 && len(open) > 0 {
-				return incompleteScanError(open)
+			if len(rows) == 0 && len(incomplete) > 0 {
+				return incompleteScanError(incomplete)
 			}
-			if len(rows) == 0 && foreign == 0 {
+			if len(rows) == 0 && unknownBatches == 0 {
 				a := newOutput(cmd, "Lockstep hides no diverged records.")
 				if s := invocationOf(cmd.Context()); s.twoLedgers {
 					a.printf("That holds for cluster %s. %s looks at the other.",
@@ -97,12 +97,12 @@ func divergedListCommand() *cobra.Command {
 				trs = columnsOf(trs, short)
 			}
 			a.table(header, trs)
-			if foreign > 0 {
+			if unknownBatches > 0 {
 				a.entry(iconWarning, fmt.Sprintf("Clients never saw the offsets of some batches (%d). "+
-					"Rows that were written past the proxy show the brokers' offsets", foreign))
+					"Rows that were written past the proxy show the brokers' offsets", unknownBatches))
 			}
 			a.printf("To save them, run %s.", d.suggest("diverged export").With("--output", "diverged.jsonl"))
-			return errors.Join(a.flush(), incompleteScanError(open))
+			return errors.Join(a.flush(), incompleteScanError(incomplete))
 		},
 	}
 	d.register(cmd)
@@ -126,11 +126,11 @@ transaction with commit, the offset of its marker. The import needs that to reco
 ` + exitCodes,
 	}
 	return d.setUpExport(cmd, func(ctx context.Context, to *json.Encoder) error {
-		open, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
+		incomplete, err := d.scanDiverged(cmd, func(p *ledger.Partition, s *diverged.Partition) error {
 			return s.Each(ctx, func(r diverged.Record) error {
 				return to.Encode(diverged.Line{Topic: p.Topic, Partition: p.Partition, Record: r})
 			})
 		})
-		return errors.Join(err, incompleteScanError(open))
+		return errors.Join(err, incompleteScanError(incomplete))
 	})
 }

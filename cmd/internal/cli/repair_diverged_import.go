@@ -117,7 +117,7 @@ func (d *importFlags) matchesPartition(l *diverged.Line) bool {
 		switch p := d.im.View.Partition(l.Topic, l.Partition); {
 		case p == nil && d.im.PairedMirror != mirror:
 			// The partition is not in the ledger, so nothing shows that it belongs to the selected mirror. An installation at two sites is
-			// the exception: it has only one mirror, d.im.Paired, and every partition belongs to that mirror.
+			// the exception: it has only one mirror, d.im.PairedMirror, and every partition belongs to that mirror.
 			return false
 		case p != nil && p.Err == nil && p.Record.Mirror != mirror:
 			// According to the ledger, the partition belongs to a mirror other than the one given with --mirror.
@@ -179,7 +179,8 @@ func (d *importFlags) run(cmd *cobra.Command) error {
 	}
 	var n diverged.Imported
 	err = withView(cmd.Context(), dest, func(view *ledger.View) (err error) {
-		_, err = d.parts.filter(view.All()) // This call only makes a mistyped --topic an error.
+		// The filtered partitions are not needed. The call is made so that a mistyped --topic causes an error.
+		_, err = d.parts.filter(view.All())
 		if err == nil {
 			d.im.View = view
 			n, err = d.im.Run(cmd.Context())

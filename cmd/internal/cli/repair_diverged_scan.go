@@ -132,8 +132,8 @@ func (d *partitionFlags) pendingTruncations(v *ledger.View) (keys []partkey.Key)
 	return keys
 }
 
-// unregisteredPartitions returns the selected partitions that exist on this cluster, but are so far only in the other cluster's ledger.
-// Their clients have moved to the other cluster in a planned switch, and the mirror in the reverse direction has not yet added them to this
+// unregisteredPartitions returns the selected partitions that exist on this cluster, but so far have an entry only in the other cluster's
+// ledger. This happens just after a planned switch to the other cluster, until the mirror in the reverse direction adds them to this
 // cluster's ledger. otherLedger may be nil.
 func (d *partitionFlags) unregisteredPartitions(
 	ctx context.Context,
@@ -152,8 +152,9 @@ func (d *partitionFlags) unregisteredPartitions(
 	for _, p := range otherLedger.All() {
 		switch {
 		case !d.selects(p), !filter.Match(p.Topic), thisLedger.Partition(p.Topic, p.Partition) != nil:
-		case !otherLedger.Role(p).HasClients(): // the clients still use this cluster
-		case thisLedger.ClientLocation(p.Record.Mirror).Unfenced: // the partition waits until an operator runs a failback
+		case !otherLedger.Role(p).HasClients(): // No switch has moved the partition's clients to the other cluster.
+		case thisLedger.ClientLocation(p.Record.Mirror).Unfenced:
+			// The clients left without a planned switch, so the partition waits until an operator runs a failback.
 		default:
 			keys = append(keys, partkey.Of(p.Topic, p.Partition))
 		}
@@ -174,10 +175,11 @@ func (d *partitionFlags) unregisteredPartitions(
 // needsFailback reports whether the clients of a selected partition have failed over to the other cluster, and no failback has followed.
 // The partition's diverged records are then not truncated yet, so a scan would miss them. otherLedger may be nil.
 func (d *partitionFlags) needsFailback(thisLedger, otherLedger *ledger.View) bool {
-	kept := func(p *ledger.Partition) bool { return d.selects(p) && thisLedger.Role(p).AwaitsFailback() }
-	// unregistered reports whether partition p of the other cluster's ledger was failed over by a switch (p.Mark() is not 0), and is
-	// missing from this cluster's ledger. The switch must also have moved the clients without first copying the last records, which is what
-	// Unfenced means.
+	awaitsFailback := func(p *ledger.Partition) bool { return d.selects(p) && thisLedger.Role(p).AwaitsFailback() }
+	// unregistered takes a partition from the other cluster's ledger, and reports whether all of these are true:
+	//   - The flags select the partition, and a switch has failed it over (p.Mark() is not 0).
+	//   - This cluster's ledger has no entry for the partition.
+	//   - The clients have left this cluster without waiting for the last records to be copied (Unfenced).
 	unregistered := func(p *ledger.Partition) bool {
 		if !d.selects(p) || p.Mark() == 0 || thisLedger.Partition(p.Topic, p.Partition) != nil {
 			return false
@@ -185,7 +187,7 @@ func (d *partitionFlags) needsFailback(thisLedger, otherLedger *ledger.View) boo
 		clients := thisLedger.ClientLocation(p.Record.Mirror)
 		return clients.Unfenced && !clients.OnThisCluster
 	}
-	if slices.ContainsFunc(thisLedger.All(), kept) {
+	if slices.ContainsFunc(thisLedger.All(), awaitsFailback) {
 		// The partition may have records that the other cluster lacks, so it stays STOPPED until an operator runs a failback.
 		return true
 	}

@@ -37,8 +37,8 @@ func lateCommand() *cobra.Command {
 	return groupWithDefault(lateListCommand, "late", "List, export or append the diverged records that are still on the source", lateExportCommand(), lateAppendCommand())
 }
 
-// lateRun is the state of one run of `lockstep late`, which lists, exports or appends the records that only the former source has after a
-// failover. It holds the selected partitions, a copy of the destination's ledger, and the results and errors so far.
+// lateRun is the state of one run of `lockstep late`. That command lists, exports or appends the diverged records that a failover has left
+// on the source. lateRun holds the selected partitions, a copy of the destination's ledger, and the results and errors so far.
 type lateRun struct {
 	*partitionFlags
 	conf      *config.Config
@@ -90,7 +90,7 @@ func (d *partitionFlags) runLate(cmd *cobra.Command, f func(*lateRun, *late.Sour
 	return l.rows, err
 }
 
-// mirrors returns the names of the failed-over mirrors whose sources may have late records in the selected topics.
+// mirrors returns the names of the failed-over mirrors whose sources may have diverged records in the selected topics.
 func (l *lateRun) mirrors() []string {
 	var all, chosen []string
 	for _, p := range l.view.All() {
@@ -98,10 +98,10 @@ func (l *lateRun) mirrors() []string {
 		case p.Err != nil && l.selectsTopic(p.Topic) && l.selectsPartition(p.Partition):
 			l.errs = append(l.errs, fmt.Errorf("%s: %w", partkey.Of(p.Topic, p.Partition), p.Err))
 		case !latenote.Stopped(r):
-			// A partition's late records begin at the offset where mirroring ended in the failover. This partition has not failed over, or
-			// the ledger doesn't have that offset.
+			// The source's diverged records begin at the offset where mirroring ended in the failover. Skip this partition, because it has
+			// not failed over, or the ledger doesn't have that offset.
 		case ledger.IsDrillTopic(p.Topic):
-			// A drill fails over only its stand-in topic. The mirror's real topics are still mirrored, and have no late records.
+			// A drill fails over only its stand-in topic. The mirror's real topics are still mirrored, and have no diverged records.
 		case l.sel.Mirror != "" && r.Mirror != l.sel.Mirror:
 			// --mirror selects a different mirror.
 		case l.selectsTopic(p.Topic):
@@ -162,7 +162,7 @@ func (l *lateRun) joinedError() error {
 	return errors.Join(l.errs...)
 }
 
-// read calls f for each late record of src, and appends one row for each partition to l.rows.
+// read calls f for each diverged record on the source src, and appends one row for each partition to l.rows.
 func (l *lateRun) read(ctx context.Context, src *late.Source, f func(writeback.Record) error) ([]late.Range, error) {
 	counted := map[partkey.Key]*lateRow{}
 	return src.Read(ctx, func(r writeback.Record) error {
@@ -182,8 +182,8 @@ func (l *lateRun) read(ctx context.Context, src *late.Source, f func(writeback.R
 	})
 }
 
-// lateRow is one row in the output of `lockstep late list` and `lockstep late append`. It counts one partition's late records, which only
-// the former source has.
+// lateRow is one row in the output of `lockstep late list` and `lockstep late append`. It counts the diverged records that a failover has
+// left on the source in one partition.
 type lateRow struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
@@ -199,8 +199,8 @@ type lateRow struct {
 	NeverMirrored bool  `json:"gained,omitempty"`  // only the source has the partition
 }
 
-// lateRange is the range of source offsets and timestamps of one partition's late records. It is part of the partition's row in the output
-// of `lockstep late`.
+// lateRange is the range of offsets and timestamps of the diverged records that a failover has left on the source in one partition. It is
+// part of the partition's row in the output of `lockstep late`.
 type lateRange struct {
 	First   int64 `json:"first"`
 	Last    int64 `json:"last"`
@@ -226,8 +226,8 @@ func (r *lateRow) count(rec *kgo.Record) {
 	r.MaxTime = max(r.MaxTime, ts)
 }
 
-// warning returns a warning about late records that are missing from the row's count, for example because the source has deleted them. It
-// returns "" if there is nothing to warn about.
+// warning returns a warning about diverged records that are missing from the row's count, for example because the source has deleted them.
+// It returns "" if there is nothing to warn about.
 func (r lateRow) warning() string {
 	var out []string
 	if r.FailedBack {

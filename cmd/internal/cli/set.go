@@ -37,20 +37,20 @@ you set it to config. If a partition is FAILED because the support was off, run 
 				return printJSON(out, got)
 			}
 			word := map[bool]string{true: "on", false: "off"}
-			var said []string
+			var sentences []string
 			switch limit := got.MaxBytesPerSecond; {
 			case req.MaxBytesPerSecond == "":
 			case limit == 0:
-				said = append(said, fmt.Sprintf("Mirror %s has no limit on its speed.", got.Mirror))
+				sentences = append(sentences, fmt.Sprintf("Mirror %s has no limit on its speed.", got.Mirror))
 			default:
-				said = append(said, fmt.Sprintf("Mirror %s now runs with max_bytes_per_second: %s.", got.Mirror, config.Bytes(limit)))
+				sentences = append(sentences, fmt.Sprintf("Mirror %s now runs with max_bytes_per_second: %s.", got.Mirror, config.Bytes(limit)))
 			}
 			if req.UncleanLeaderElection == "" {
-				return newOutput(cmd, "%s", said[0]).flush()
+				return newOutput(cmd, "%s", sentences[0]).flush()
 			}
-			said = append(said, fmt.Sprintf("The support for unclean leader elections is %s for mirror %s.",
+			sentences = append(sentences, fmt.Sprintf("The support for unclean leader elections is %s for mirror %s.",
 				word[got.UncleanLeaderElection], got.Mirror))
-			a := newOutput(cmd, "%s", strings.Join(said, " "))
+			a := newOutput(cmd, "%s", strings.Join(sentences, " "))
 			var topics remarkList
 			for _, t := range slices.Sorted(maps.Keys(got.Topics)) {
 				topics.add("topic "+t, "set to "+word[got.Topics[t]]+" apart from the mirror")

@@ -126,8 +126,9 @@ func (v *stateCommand) sendAndWait(cmd *cobra.Command, c *admin.Client, waiting 
 			retriable := false // the error may be temporary, so the request is worth repeating
 			switch {
 			case v.req.Poll:
-				// Poll means that an earlier request has stored the command in the ledger. Lockstep carries the command out even if the
-				// instance is unreachable for a while. So returning the error would wrongly tell the operator that the command has failed.
+				// This request only polls: an earlier request has already stored the command in the ledger. Lockstep carries the command
+				// out even if the instance is unreachable for a while. So retry, because an error would wrongly suggest that the command
+				// has failed.
 				retriable = errors.Is(err, admin.ErrUnreachable) || unavailable
 			case v.req.Verb == control.Failover:
 				// A failover is urgent. So even its first request is retried if the destination is unavailable, because the destination may

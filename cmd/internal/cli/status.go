@@ -61,14 +61,16 @@ Exit codes: 0 shown, 1 failed, 2 wrong usage. With --check: 0 ready for a failov
 			case check:
 				return verdictError(o.Verdict.State)
 			case o.Clusters != nil && slices.ContainsFunc(o.Verdict.Troubles, ofLedger):
-				if asJSON { // Omit the tables, because their data would have to come from the cluster that is lost.
+				if asJSON {
+					// One of the two clusters' ledgers can't be used. Omit the tables, because their data would have to come from the lost
+					// cluster.
 					return printJSON(cmd.OutOrStdout(), fullStatus{Verdict: o.Verdict, Clusters: o.Clusters, Waves: o.Waves})
 				}
 				return nil
 			case !asJSON && !wide && healthy(o.Verdict):
 				return nil
 			case !asJSON && !wide && o.Verdict.State != verdict.Unknown:
-				// A table of 5,000 partitions would push the verdict off the screen.
+				// Without --wide, omit the tables: a table of 5,000 partitions would push the verdict off the screen.
 				_, err = fmt.Fprintln(cmd.OutOrStdout(), "\n--wide shows instances, mirrors and partitions.")
 				return err
 			}
@@ -117,8 +119,8 @@ func needsAttention(p control.Partition) bool {
 		// An open transaction on the source blocks the mirroring of the partition.
 		return true
 	case p.Pending != "" || len(p.WaitingFor) > 0:
-		// Either the instance that mirrors the partition has not handled a command yet, or other instances have not acknowledged the
-		// partition's newest state yet.
+		// The partition is waiting. Either the instance that mirrors it has not handled a command yet, or other instances have not
+		// acknowledged its newest state yet.
 		return true
 	}
 	// Otherwise the partition needs attention only if it has not reached the requested state.
@@ -155,9 +157,8 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 	addInstances(a, got.Instances)
 	addMirrors(a, got.Mirrors)
 	addTopics(a, got.Topics, 0, false)
-	// An empty table of partitions doesn't prove that all is well, because the table ignores lag and the problems that only other instances
-	// see. The verdict contains the problems that all instances have found. contradicted is true if one of these problems contradicts the
-	// line "no partition needs attention".
+	// contradicted is true if it would be misleading to print "no partition needs attention". The table of partitions ignores lag, and the
+	// problems that only other instances see. So check the verdict too, which has the problems of all instances.
 	contradicted := slices.ContainsFunc(o.Verdict.Troubles, func(t verdict.Trouble) bool {
 		if t.Blocks && len(got.Topics) == 0 {
 			// A problem blocks a failover, and the output lists no failed topic that would explain the problem.
@@ -173,8 +174,8 @@ func printFullStatus(cmd *cobra.Command, c *admin.Client, o *monitor.Overview, a
 		// No partition needs attention, and no problem in the verdict contradicts that.
 		a.printf("%s", partitionsFooter(len(got.Topics), partitions))
 	case partitions == 0 && !o.Verdict.UnderWay():
-		// No partition is mirrored, and the reason is not that Lockstep has only just started. So the footer tells the operator where to
-		// look for the cause.
+		// No partition is mirrored, although Lockstep has finished starting and is not about to begin copying. So the footer tells the
+		// operator where to look for the cause.
 		a.printf("%s", partitionsFooter(len(got.Topics), partitions))
 	}
 	addWarnings(a, got.Warnings)

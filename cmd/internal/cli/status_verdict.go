@@ -125,8 +125,8 @@ func verdictOutput(cmd *cobra.Command, o *monitor.Overview, wide bool) *textOutp
 	case len(s.WavesElsewhere) > 0:
 		a.printf("The clients of %s are on %s, and the others on %s.", problem.ListFirst(s.WavesElsewhere, 5), s.Other(), s.InUse)
 	case s.Shut != "" && v.Situation == verdict.IsStarting:
-		// The instance is starting, and its front doesn't pass clients to either cluster yet; s.Shut gives the reason. s.InUse may be
-		// wrong, because a ledger that the instance has not read yet may record a later switch.
+		// The instance is starting, and its front doesn't pass clients to either cluster yet. Don't say which cluster the clients use: the
+		// instance has not read every ledger, and so may have missed the latest switch.
 	default:
 		a.printf("The clients are on %s.", s.InUse)
 	}
@@ -146,7 +146,8 @@ func verdictOutput(cmd *cobra.Command, o *monitor.Overview, wide bool) *textOutp
 		}
 	}
 	for _, d := range o.Drills {
-		if !brief { // A brief output can omit the drills: a failed drill counts as a problem, so the output would not be brief.
+		if !brief {
+			// The output is brief only if there are no problems, and a failed drill counts as a problem. So only passed drills are omitted.
 			a.printf("Last drill of %s, %s: %s", d.Mirror, utc(d.At), d.Text)
 		}
 	}
@@ -154,12 +155,12 @@ func verdictOutput(cmd *cobra.Command, o *monitor.Overview, wide bool) *textOutp
 	return a
 }
 
-// showsAdvice reports whether the output of `lockstep status` includes v.Advice and v.Command. The operator's next step, v.Next, is shown
-// in any case.
+// showsAdvice reports whether `lockstep status` prints the verdict's advice (v.Advice) and the command line that goes with it (v.Command).
+// The operator's next step, v.Next, is printed in any case.
 func showsAdvice(v *verdict.Result, wide bool) bool {
 	if v.State == verdict.Ready {
-		// Below a "ready" verdict, the operator could mistake the advice's command for an instruction. So the advice is shown only with
-		// --wide, and only if the next step has no command of its own.
+		// The advice includes a command line. Below a "ready" verdict, the operator could think that this command must be run now. So the
+		// advice is shown only with --wide, and only if the next step has no command of its own.
 		return wide && v.Next.Command == nil
 	}
 	// v.Situation is empty only if the verdict comes from an instance of an earlier release. Such a verdict has no next step, so its advice

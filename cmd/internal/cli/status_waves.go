@@ -136,9 +136,9 @@ func addChecks(a *textOutput, o *monitor.Overview) {
 	}
 }
 
-// mergeWavesOnOtherCluster corrects s for the waves whose clients use the other cluster than the remaining clients. The topics of these
-// waves are mirrored in the opposite direction. So it fetches the status of that direction, and replaces the waves' topics, mirrors and
-// partitions in s.
+// mergeWavesOnOtherCluster corrects s if some waves' clients are on a different cluster from the remaining clients. The topics of these
+// waves are mirrored in the opposite direction, which s doesn't describe. So the method fetches the status of that direction, and replaces
+// these waves' topics, mirrors and partitions in s.
 func (s *fullStatus) mergeWavesOnOtherCluster(ctx context.Context, c *admin.Client) error {
 	if s.Clusters == nil || len(s.Clusters.WavesElsewhere) == 0 {
 		return nil
@@ -151,9 +151,9 @@ func (s *fullStatus) mergeWavesOnOtherCluster(ctx context.Context, c *admin.Clie
 			return err
 		}
 	}
-	apart := s.Clusters.WavesElsewhere
-	s.Topics = monitor.MergeRows(apart, s.Topics, other.Topics, func(t control.UnmirroredTopic) string { return t.Mirror })
-	s.Mirrors = monitor.MergeRows(apart, s.Mirrors, other.Mirrors, func(m control.MirrorStatus) string { return m.Name })
-	s.Partitions = monitor.MergeRows(apart, s.Partitions, other.Partitions, func(p control.Partition) string { return p.Mirror })
+	elsewhere := s.Clusters.WavesElsewhere
+	s.Topics = monitor.MergeRows(elsewhere, s.Topics, other.Topics, func(t control.UnmirroredTopic) string { return t.Mirror })
+	s.Mirrors = monitor.MergeRows(elsewhere, s.Mirrors, other.Mirrors, func(m control.MirrorStatus) string { return m.Name })
+	s.Partitions = monitor.MergeRows(elsewhere, s.Partitions, other.Partitions, func(p control.Partition) string { return p.Mirror })
 	return nil
 }

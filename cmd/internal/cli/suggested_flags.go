@@ -13,7 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem/stored"
 )
 
-// wording returns the rules that adapt messages to the operator who runs cmd. No other place adapts messages.
+// wording returns the rules that adapt a message to the operator who runs cmd. The rules insert the clusters' names, and complete the
+// command lines that the message suggests. No other place adapts messages.
 //
 // An instance that suggests a command line can't know how the operator connects to Lockstep. So each suggested command line gets the flags
 // with which cmd has connected, such as --config or --admin.
@@ -43,8 +44,8 @@ func wording(cmd *cobra.Command) problem.Wording {
 	}}
 }
 
-// failureText returns a failure message together with the command lines that it suggests. The message arrives as a plain string, so the
-// command lines are reconstructed. A command line that selects no topics gets --topic with the failed topic.
+// failureText returns a failure message together with the command lines that it suggests. The message arrives as a plain string, so
+// failureText reconstructs the command lines from it. If a command line selects no topics, failureText adds --topic with the given topic.
 func failureText(words, mirror, topic string) problem.Text {
 	w := problem.Wording{Command: func(c problem.Command) problem.Command {
 		if len(c) == 2 || slices.Equal(c[2:], []string{"--discard-local"}) {
@@ -83,8 +84,9 @@ func (h messageWriter) Write(b []byte) (int, error) {
 
 func (h messageWriter) size() (width, height int) { return terminalSize(h.to) }
 
-// listCommands returns the first few command lines that a table's cells suggest, each with the operator's flags and on a line of its own.
-// The list is printed below the table, because a command line that is wrapped inside a cell can't be copied.
+// listCommands returns a list of the first few command lines that a table's cells suggest. Each is on a line of its own, with the
+// operator's flags such as --config. The list is printed below the table, because a command line that is wrapped inside a cell can't be
+// copied.
 func (h messageWriter) listCommands(commands commandSet, rows []table.Row) string {
 	const most = 10
 	var lines []string

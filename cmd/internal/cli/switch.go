@@ -25,9 +25,9 @@ const (
 	switchPollInterval = 50 * time.Millisecond
 	// switchResponseTimeout is how long the instance may fail to respond before `lockstep switch` reports that the outcome is unknown.
 	switchResponseTimeout = 15 * time.Second
-	// switchRetryLimit is how long `lockstep switch` at most retries a switch that is refused for a temporary reason.
+	// switchRetryLimit limits how long `lockstep switch` retries a switch that is refused for a temporary reason.
 	switchRetryLimit = 2 * time.Minute
-	// clientCheckTimeout is how long `lockstep switch` at most waits after a switch, to see whether the new cluster accepts the clients.
+	// clientCheckTimeout limits how long `lockstep switch` waits after a switch to see whether the new cluster accepts the clients.
 	clientCheckTimeout = 3 * time.Second
 )
 
@@ -130,7 +130,8 @@ func (v *switchFlags) validate() error {
 	case v.tryLogins && !v.check:
 		return errors.New("--try-logins needs --check")
 	case v.req.DiscardLocal && !v.req.Back && v.req.To == "":
-		// If --to gives a cluster's name, only the instance knows whether that switch leads back.
+		// --discard-local applies only to a switch back. It is accepted with any --to, because only the instance knows whether a switch to
+		// that cluster leads back.
 		return errors.New("--discard-local needs --back, or --to with the cluster that the clients came from")
 	case v.maxPause < time.Millisecond:
 		return errors.New("--max-pause must be at least 1ms")
@@ -213,8 +214,8 @@ func (v *switchFlags) runCheck(cmd *cobra.Command, c *admin.Client) error {
 	return err
 }
 
-// switchAttempt is the command line's state for one attempt at a switch. It starts the attempt through the admin API, polls until the
-// attempt has an outcome, and prints the progress.
+// switchAttempt is the state that `lockstep switch` keeps for one attempt at a switch. It starts the attempt through the admin API, polls
+// until the attempt has an outcome, and prints the progress.
 type switchAttempt struct {
 	cmd       *cobra.Command
 	client    *admin.Client
@@ -229,8 +230,8 @@ type switchAttempt struct {
 func (a *switchAttempt) beginWithRetries(ctx context.Context, limit time.Duration) error {
 	for began := time.Now(); ; a.report = (switchover.Report{}) {
 		err := a.begin(ctx)
-		// A gate may refuse the switch for a temporary reason, such as partitions that are about to be MIRRORING. Waiting helps only if all
-		// reasons are temporary or overruled by --force, which is what Check.RefusedTransiently reports.
+		// A gate may refuse the switch for a temporary reason, such as partitions that are about to be MIRRORING. Retry only if every
+		// reason for the refusal is either temporary or overruled by --force.
 		refusedForNow := err == nil && a.report.Outcome == switchover.Refused && a.report.Check.RefusedTransiently(a.req.Force)
 		if !refusedForNow || time.Since(began) >= limit {
 			return err
@@ -288,7 +289,8 @@ func (a *switchAttempt) awaitClientLogins(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, clientCheckTimeout)
 	defer cancel()
 	r := &a.report
-	// Awaited counts the logins that were in use before the switch, and that the new cluster has neither accepted nor refused yet.
+	// AwaitedLogins counts the clients' logins that were in use before the switch. A login is no longer counted once the new cluster has
+	// accepted or refused it.
 	for r.Outcome == switchover.Switched && (r.AwaitedLogins > 0 || refusalsExpected) {
 		if !backoff.Sleep(a.cmd.Context(), 4*switchPollInterval) {
 			return

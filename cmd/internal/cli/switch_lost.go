@@ -13,11 +13,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// lostCheckTimeout limits how long `switch --lost` is delayed by checking whether the lost cluster still responds.
+// lostCheckTimeout limits the check whether a cluster that is declared lost still responds. That check delays `switch --lost`.
 const lostCheckTimeout = 2 * time.Second
 
-// confirmLost prompts the operator for confirmation if the cluster that --lost declares lost still responds. If that check fails, the
-// failover goes ahead, because a failed check must not block it. The switch request itself reports any mistake in the flags.
+// confirmLost checks whether the cluster that --lost declares lost still responds, and if so prompts the operator for confirmation. An
+// error in the check is ignored, because it must not block a failover. If the error comes from a wrong flag, the switch request will report
+// it.
 func (v *switchFlags) confirmLost(cmd *cobra.Command, c *admin.Client) error {
 	if !v.req.SourceLost && !v.req.DestinationLost {
 		// A planned switch declares no cluster lost, so there is nothing to confirm.
@@ -28,7 +29,9 @@ func (v *switchFlags) confirmLost(cmd *cobra.Command, c *admin.Client) error {
 		return nil
 	}
 	query := url.Values{"mirror": {v.req.Mirror}, "to": {v.req.To}, "source_lost": {"true"}}
-	if v.req.DestinationLost { // In a configuration with the key `clusters`, the first cluster may be named "source".
+	if v.req.DestinationLost {
+		// The clients go to the source, so check a switch to "source". A configuration with the key `clusters` may give its first cluster
+		// that name.
 		query.Set("to", epoch.SideSource.String())
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), lostCheckTimeout)

@@ -75,8 +75,8 @@ func printSwitchReport(cmd *cobra.Command, r *switchover.Report, lost bool) erro
 	back := problem.Run("switch --mirror", r.Mirror, "--check", "--back")
 	alreadyNamed := len(problem.Commands{back}.In(r.Monitoring)) > 0
 	switchedToDestination := r.Outcome == switchover.Switched && !r.Back
-	// Suggest the check for switching back with --back only if the configuration gives the clusters no names, in which case r.To is empty.
-	// Don't repeat the suggestion if the report's closing sentence, r.Watch, already contains it.
+	// Suggest `switch --check --back` only if the configuration gives the clusters no names, in which case r.To is empty. Don't repeat the
+	// suggestion if the report's closing sentence, r.Monitoring, already contains it.
 	if switchedToDestination && r.To == "" && !alreadyNamed {
 		a.printf("%s says whether the clients can go back.", back)
 	}
@@ -97,7 +97,7 @@ func addLostSwitch(a *textOutput, r *switchover.Report) {
 	a.printf("%s", withFullStop(r.Data))
 	if r.Check != nil {
 		// The gates were checked before the failover, so they are only predictions. Some gates are omitted, because the report's warnings
-		// and its closing sentence, r.Watch, now say what has really happened.
+		// and its closing sentence, r.Monitoring, now say what has really happened.
 		addGates(a, slices.DeleteFunc(slices.Clone(r.Check.Gates), func(g switchover.Gate) bool {
 			switch g.Name {
 			case "instances":

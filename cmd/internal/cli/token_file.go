@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// hideMissingTokenFile makes suggested command lines show "FILE" in place of a --token-file that doesn't exist. The user may have passed
-// the secret token itself instead of a path. The running command still uses the original value.
+// hideMissingTokenFile checks whether the path given with --token-file exists. If not, the user may have passed the secret token itself, so
+// suggested command lines show "FILE" in its place. The running command still uses the original value.
 func hideMissingTokenFile(cmd *cobra.Command, _ []string) {
 	flag := cmd.Flag("token-file")
 	if flag == nil || !flag.Changed { // A subcommand inherits this hook, but may have no --token-file flag.

@@ -114,8 +114,8 @@ func comparisonClients(ctx context.Context, c *config.Config, mirror string, w v
 	if hasDestinationProxy && !c.TwoWay() {
 		return verify.FromConfig(network.Of(ctx), c, mirror, w)
 	}
-	// A front leads to whichever cluster the clients use, so it can't be relied on to reach the destination. Read the destination through a
-	// proxy inside this process instead.
+	// All listeners are fronts, or the installation has two sites. A front leads to whichever cluster the clients use, which need not be
+	// the destination. So read the destination through a proxy inside this process.
 	o, err := verify.FromConfig(network.Of(ctx), c, mirror, verify.Endpoint{Bootstrap: c.Destination.Bootstrap})
 	if err == nil {
 		o.Source, err = sourceOptions(ctx, c, cmp.Or(c.MirrorNamed(mirror), &c.Mirrors[0]))

@@ -124,7 +124,7 @@ func proposalText(cmd *cobra.Command, p *switchover.Proposal) string {
 }
 
 func waveRemarks(w *waves.PlannedWave) (all []string) {
-	if h := w.Holder; h != nil {
+	if h := w.Hub; h != nil {
 		holder := "application " + problem.Quoted(h.Application)
 		if h.Topic != "" {
 			holder = "topic " + h.Topic
@@ -133,12 +133,12 @@ func waveRemarks(w *waves.PlannedWave) (all []string) {
 			len(w.Applications), holder, h.Largest))
 	}
 	for _, a := range w.Applications {
-		for _, id := range a.Vague {
+		for _, id := range a.AmbiguousIDs {
 			all = append(all, fmt.Sprintf("The clients called %s on several hosts can't be told apart: "+
 				"give them ids, or select them by subjects or networks.",
 				problem.Quoted(id)))
 		}
-		if a.Asleep {
+		if a.Unobserved {
 			all = append(all, fmt.Sprintf("No front has seen group %s, so its client id is a guess. Leave it out if it no longer runs.",
 				problem.Quoted(a.Groups[0])))
 		}

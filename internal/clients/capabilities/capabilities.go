@@ -62,7 +62,7 @@ func ReadSettings(ctx context.Context, cl *kgo.Client, brokers kadm.BrokerDetail
 	for _, r := range described {
 		for _, c := range r.Configs {
 			if c.IsSensitive && c.Name != needs.AllowEveryone {
-				// A broker marks a key from its properties file as sensitive if it doesn't know the key.
+				// A broker marks every unknown key in its properties file as sensitive. So skip the key, which this broker doesn't support.
 				continue
 			}
 			values := append(all[c.Name].Values, *cmp.Or(c.Value, new("")))

@@ -24,24 +24,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// Options configures a [Service]. All fields but Prover are required.
+// Options configures a [Service], which checks whether the fronts' clients would work on one cluster. All fields but LoginChecker are
+// required.
 type Options struct {
-	ID        string     // this instance's id
-	Side      epoch.Side // whether the fronts treat the ledger's cluster as the source or as the destination
-	View      *ledger.View
-	Writer    *ledger.Writer
-	Table     *needs.Table
-	Prover    *usercheck.Checker
-	HasFronts bool // whether this instance has a front
-	Mirrors   func() map[string]*switchover.Mirror
-	Census    func() clientnote.Census
+	ID           string     // this instance's id
+	Side         epoch.Side // whether the fronts treat the ledger's cluster as the source or as the destination
+	View         *ledger.View
+	Writer       *ledger.Writer
+	Table        *needs.Table
+	LoginChecker *usercheck.Checker
+	HasFronts    bool // whether this instance has a front
+	Mirrors      func() map[string]*switchover.Mirror
+	Census       func() clientnote.Census
 	// TryLogins tests the logins of a mirror's clients at the other cluster. It must return when ctx ends.
 	TryLogins func(ctx context.Context, mirror string)
 	Logger    *slog.Logger
 }
 
 // Service checks whether one cluster supports everything that the fronts' clients rely on, such as their logins and API versions. It shares
-// its observations with the other instances through that cluster's ledger. It is safe for concurrent use.
+// what this instance's fronts have observed with the other instances, through that cluster's ledger. It is safe for concurrent use.
 type Service struct {
 	o Options
 
@@ -52,15 +53,15 @@ type Service struct {
 	findings    map[findingsKey]cachedFindings
 }
 
-// cachedFindings is the cached result of checking one mirror's clients against a cluster. It has the problems and the open questions that
-// the verdict shows.
+// cachedFindings is the cached result of checking whether one mirror's clients work on a cluster. It has the problems and the open
+// questions that the verdict shows.
 type cachedFindings struct {
 	troubles []problem.Problem
 	unknowns []string
 }
 
-// findingsKey is the key under which the result of checking a mirror's clients is cached. It consists of the mirror's name, and of whether
-// the clients have already moved to the checked cluster.
+// findingsKey is the key under which the result of checking a mirror's clients against a cluster is cached. It has the mirror's name, and
+// says whether the clients have already moved to that cluster.
 type findingsKey struct {
 	mirror       string
 	clientsMoved bool
@@ -72,13 +73,13 @@ func New(o Options) *Service { return &Service{o: o, offers: map[string]needs.Of
 func (s *Service) observations(now time.Time) needs.Observations {
 	own := s.o.Table.Seen(now)
 	if s.o.HasFronts {
-		own.Proofs = []needs.LoginReport{s.o.Prover.Report().Of(s.o.ID)}
+		own.Proofs = []needs.LoginReport{s.o.LoginChecker.Report().Of(s.o.ID)}
 	}
 	return needs.Merge(own, neednote.Read(s.o.View, s.o.ID, now))
 }
 
-// Input returns what all instances currently know about a mirror's clients, together with the latest data that was read from the two
-// clusters.
+// Input returns the data for checking a mirror's clients. It has what all instances have observed of the clients, and the latest versions,
+// settings, users and ACLs of both clusters.
 func (s *Service) Input(mirror string) needs.Input {
 	now := time.Now()
 	all := s.observations(now)
@@ -104,7 +105,7 @@ func (s *Service) inputLocked(mirror string, all needs.Observations, now time.Ti
 	if m := mirrors[mirror]; m != nil {
 		c.Seen = all.Of(mirror, m.Waves)
 	}
-	s.o.Prover.Describe(&c)
+	s.o.LoginChecker.Describe(&c)
 	return c
 }
 
@@ -116,14 +117,14 @@ func (s *Service) SetOffers(mirror string, o needs.Offers) {
 	delete(s.findings, findingsKey{mirror, false})
 }
 
-// cacheTimePerRow, multiplied by the number of observed needs, is how long findings are cached. So a more expensive check is repeated less
-// often.
+// cacheTimePerRow sets how long the results of checking the clients are cached. It is multiplied by the number of logins, API versions and
+// other things that the clients rely on. So a more expensive check is repeated less often.
 const cacheTimePerRow = time.Millisecond
 
 // Troubles returns a mirror's findings for the verdict. It does not block.
 func (s *Service) Troubles(mirror string) []problem.Problem { return s.judge(mirror).troubles }
 
-// Unknowns returns the open questions that could prevent a mirror's clients from working on the ledger's cluster. It does not block.
+// Unknowns returns the open questions about whether a mirror's clients would work on s's cluster. It does not block.
 func (s *Service) Unknowns(mirror string) []string { return s.judge(mirror).unknowns }
 
 func (s *Service) judge(mirror string) cachedFindings {
@@ -150,16 +151,16 @@ func (s *Service) judge(mirror string) cachedFindings {
 	return s.findings[k]
 }
 
-// Gains returns the additional rights that users would get on the ledger's cluster, according to the last successful comparison of the
-// ACLs. It does not block.
+// Gains returns the additional rights that users would get on s's cluster, according to the last successful comparison of the ACLs. It does
+// not block.
 func (s *Service) Gains(mirror string) []problem.Problem {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return asWarnings(s.offers[mirror].Gains)
 }
 
-// asWarnings returns a copy of gains in which no problem blocks. Users' additional rights forbid a planned switch, but a failover is still
-// better than an outage.
+// asWarnings returns a copy of gains in which every problem is only a warning. gains lists rights that users would have only on the
+// destination. Such rights forbid a planned switch, but not a failover, which is still better than an outage.
 func asWarnings(gains []problem.Problem) []problem.Problem {
 	gains = slices.Clone(gains)
 	for i := range gains {
@@ -168,11 +169,11 @@ func asWarnings(gains []problem.Problem) []problem.Problem {
 	return gains
 }
 
-// FindingsWithoutFront returns the problems with logins on an instance that has no front, but whose listeners swap logins or connect to
-// special broker ports.
+// FindingsWithoutFront returns the problems with logins on an instance that has no front. Such an instance can still have listeners that
+// swap logins, or that connect clients to a separately configured broker port.
 func (s *Service) FindingsWithoutFront() (found verdict.Findings) {
 	now := time.Now()
-	p := s.o.Prover.Report()
+	p := s.o.LoginChecker.Report()
 	if p != nil && !s.o.HasFronts {
 		for _, t := range needs.Troubles(needs.JudgeWithoutFront(p.Of(s.o.ID), now), now) {
 			found.Add("", "", t)
@@ -181,8 +182,8 @@ func (s *Service) FindingsWithoutFront() (found verdict.Findings) {
 	return found
 }
 
-// CheckMovedClients checks the clients that moved to the ledger's cluster at the time since. It returns the problems of the clients that
-// are refused, and the number of logins that have not reached the cluster yet.
+// CheckMovedClients checks the clients that have moved to s's cluster. since is the time of their switch. It returns the problems of the
+// refused clients, and the number of logins that have not reached the cluster yet.
 func (s *Service) CheckMovedClients(mirror string, since time.Time) (refused []problem.Problem, awaited int) {
 	c := s.Input(mirror)
 	for _, f := range needs.JudgeAfterSwitch(c, since) {

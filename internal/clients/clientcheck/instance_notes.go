@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// These intervals determine how soon an instance writes its clients' needs to the ledger: after an urgent change, after any other
-	// change, and when nothing has changed.
+	// These intervals determine how soon an instance writes to the ledger what its clients rely on. They apply after an urgent change,
+	// after any other change, and when nothing has changed.
 	urgentInterval = time.Second
 	changeInterval = 10 * time.Second
 	idleInterval   = 5 * time.Minute
 	// noteRate limits the rate at which the ledger note is written, in bytes per second. A large note is therefore written less often.
 	noteRate = 20 << 10
-	// orphanedAfter is how long after an instance has ended another instance takes over its ledger note. The first instance may never
-	// return under the same id, because ids may change with every start.
+	// orphanedAfter is how long the ledger note of a terminated instance is left alone. After this time, another instance takes the note
+	// over. The terminated instance may never return under the same id, because ids may change with every start.
 	orphanedAfter = time.Minute
 )
 
@@ -65,7 +65,7 @@ func (w *publisher) publish(ctx context.Context, now time.Time) error {
 		w.o.Table.Tend(now, func(c clients.Client) bool { return connected[clientnote.Client{ID: c.ID, Host: c.Host}] })
 	}
 	version := w.o.Table.Version()
-	report := w.o.Prover.Report()
+	report := w.o.LoginChecker.Report()
 	pace := idleInterval
 	if version.Urgent != w.version.Urgent || report != w.report || !neednote.Has(w.o.View, w.o.ID) {
 		// The note is missing if another instance took it over while this instance was disconnected.
@@ -90,9 +90,9 @@ func (w *publisher) publish(ctx context.Context, now time.Time) error {
 	return w.o.Writer.PutNotes(ctx, taken...)
 }
 
-// inherit adds to this instance's table the needs from the ledger notes of processes that have ended: this instance's previous process, and
-// instances that are gone. It returns tombstones for the notes of the instances that are gone. It is harmless if two instances inherit the
-// same note.
+// inherit takes over what terminated processes had observed of their clients. It reads the ledger notes of this instance's previous
+// process, and of instances that are gone. It returns tombstones for the notes of the instances that are gone. It is harmless if two
+// instances inherit the same note.
 func (w *publisher) inherit(now time.Time) (taken []*ledger.Note) {
 	for _, t := range neednote.All(w.o.View, now) {
 		switch {

@@ -10,11 +10,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// trialLimit is how long the fronts wait for their clients to log in again.
+// trialLimit is how long the fronts wait for their clients to log in again, during a test of the logins at the other cluster.
 const trialLimit = 15 * time.Second
 
-// TryLogins makes every instance test the logins of a mirror's clients at the ledger's cluster. It returns when every login has a new
-// result, or after a timeout.
+// TryLogins makes every instance test the logins of a mirror's clients at s's cluster. It returns when every login has a new result, or
+// after a timeout.
 func (s *Service) TryLogins(ctx context.Context, mirror string) error {
 	ctx, cancel := context.WithTimeout(ctx, trialLimit+3*urgentInterval)
 	defer cancel()
@@ -43,7 +43,7 @@ const (
 // RenewLoginReports makes every instance test the credentials in its users file again, because a credential may have been revoked since its
 // last test. It makes no new request if there is a recent one.
 func (s *Service) RenewLoginReports(ctx context.Context, mirror string) error {
-	if p := s.o.Prover.Report(); p == nil || !p.Ways.Swap() {
+	if p := s.o.LoginChecker.Report(); p == nil || !p.Ways.Swap() {
 		return nil
 	}
 	t := s.lastTrial()
@@ -66,8 +66,8 @@ func (s *Service) lastTrial() neednote.Trial {
 	return t
 }
 
-// followTrials carries out each request to test logins that is made while this instance runs. A new request for the clients' logins cancels
-// the tests of the previous request.
+// followTrials carries out the requests to test logins that appear in the ledger while this instance runs. A new request to test the
+// clients' own logins cancels such tests that are still running.
 func (s *Service) followTrials(ctx context.Context) {
 	if s.o.View.WaitReady(ctx) != nil {
 		return
@@ -78,7 +78,7 @@ func (s *Service) followTrials(ctx context.Context) {
 		// Ignore an old request, because nobody waits for its results any more. A request can be read late after a network outage or an
 		// import of the ledger.
 		if t := s.lastTrial(); !t.At.Equal(last.At) && time.Since(t.At).Abs() < time.Minute {
-			s.o.Prover.Recheck(t.At)
+			s.o.LoginChecker.Recheck(t.At)
 			last = t
 			if !t.FileOnly {
 				end()

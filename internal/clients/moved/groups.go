@@ -63,9 +63,9 @@ func retryOffsetFetch(a *kmsg.OffsetFetchResponse) {
 	}
 }
 
-// mapClassicError replaces FENCED_INSTANCE_ID for those requests of a classic member that don't contain the member's session timeout.
-// Within usualSession of a failover, the member gets UNKNOWN_MEMBER_ID. Later it gets REBALANCE_IN_PROGRESS, and so sends a JoinGroup
-// request, which contains the session timeout.
+// mapClassicError replaces FENCED_INSTANCE_ID in responses to a member of a classic group. It is for requests that don't contain the
+// member's session timeout. Within usualSession of a failover, the member gets UNKNOWN_MEMBER_ID. After that, and within longestSession,
+// the member gets REBALANCE_IN_PROGRESS. The member then sends a JoinGroup request, which contains the session timeout.
 func mapClassicError(s Failovers, code int16) int16 {
 	switch {
 	case code != kerr.FencedInstanceID.Code:

@@ -46,8 +46,8 @@ type Failovers interface {
 	ClientsMovedWithin(d time.Duration) bool
 }
 
-// Members provides facts about the members of this cluster's consumer groups. The proxy uses the facts to decide whether a static member
-// was fenced by a real duplicate, or only by its own member id from before it moved.
+// Members provides facts about the members of this cluster's consumer groups. The proxy uses the facts when a static member is fenced. The
+// cause may be a real duplicate, or only a stale member id from the last time that the member used this cluster.
 type Members interface {
 	// Issued reports whether this cluster issued the member's id.
 	Issued(group, member string) bool
@@ -101,8 +101,8 @@ func Errors(s Failovers, members Members, hdr protocol.RequestHeader, body []byt
 		return TransactionErrors(hdr)
 	}
 	// A static member that has moved back to this cluster may be fenced by its own earlier member id. editGroupErrors lets such a member
-	// recover, but only soon after a failover. If the member can't have an earlier id, a real duplicate has fenced it. Then s becomes
-	// noFailovers, so that the member gets the error unchanged. q has the request's group and member id.
+	// recover, but only soon after a failover. If the member can't have an earlier id, a real duplicate has fenced it. In that case, use
+	// noFailovers, so that the member gets the error unchanged.
 	if q := seats.ParseRequest(hdr.Key, hdr.Version, body); q != nil && members != nil {
 		switch {
 		case members.Seated(q.Group):

@@ -25,8 +25,8 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	}
 	var clientIDs map[[16]byte][16]byte
 	if key == protocol.KeyConsumerGroupHeartbeat {
-		// These ids list the member's current assignment. The response must not reuse them, because the next assignment must have the same
-		// ids as Metadata responses.
+		// The topic ids in this request list the member's current assignment. The next assignment, in the response, must have the same ids
+		// as Metadata responses have. So don't remember the request's ids for the response.
 		for _, id := range found {
 			*id = ids.Own(*id)
 		}
@@ -50,9 +50,10 @@ func TopicIDs(ids IDs, key, version int16, body ...[]byte) Edit {
 	}
 }
 
-// translate replaces the ids in found with the brokers' ids, and returns a map from each broker's id to the client's id. A request may
-// contain two ids of the same topic, and the two parts of the response would then be indistinguishable. So translate leaves one of the two
-// ids unchanged, and the broker responds to that id with UNKNOWN_TOPIC_ID.
+// translate replaces the topic ids in found with the brokers' ids. It returns a map from the brokers' ids back to the client's ids.
+//
+// A request may contain two different ids of the same topic. If both were replaced, their parts of the response would be indistinguishable.
+// So translate leaves one id unchanged, and the broker responds to that id with UNKNOWN_TOPIC_ID.
 func translate(ids IDs, found []*[16]byte) (clientIDs map[[16]byte][16]byte, changed bool) {
 	clientIDs = make(map[[16]byte][16]byte)
 	for _, id := range found {

@@ -12,8 +12,8 @@ import (
 
 // NoRetry is a log start offset for Produce responses. Together with UNKNOWN_PRODUCER_ID, it makes the Java producer abort its transaction.
 //
-// The producer would instead resend the batch until its delivery timeout if the log start offset were -1, or above the producer's last
-// acknowledged offset (TransactionManager.canRetry). That offset is -1 before the first acknowledgement.
+// The value must be below -1. The producer resends the batch until its delivery timeout if the log start offset is -1, or is above the last
+// acknowledged offset (TransactionManager.canRetry). Before the first acknowledgement, the last acknowledged offset is -1.
 const NoRetry = -2
 
 // AbortBatch fills in the response to a transactional batch so that Java, librdkafka and franz-go abort the transaction and keep the
@@ -44,8 +44,10 @@ func IsStreams(hdr protocol.RequestHeader) bool {
 }
 
 // TransactionErrors returns an Edit that replaces INVALID_PRODUCER_ID_MAPPING with an error that only aborts the transaction (W5). This
-// cluster's coordinator returns INVALID_PRODUCER_ID_MAPPING to a producer that got its id from the source, and the error is fatal since
-// Kafka 4.0.
+// cluster's coordinator returns INVALID_PRODUCER_ID_MAPPING to a producer that got its id from the source. That error is fatal since Kafka
+// 4.0.
+//
+// TransactionErrors returns nil if the client needs the fatal error in order to create a new producer.
 func TransactionErrors(hdr protocol.RequestHeader) Edit {
 	// Java doesn't handle INVALID_PRODUCER_ID_MAPPING in a TxnOffsetCommit response, so the error would be fatal even to Kafka Streams.
 	streamsCommits := IsStreams(hdr) && hdr.Key == protocol.KeyTxnOffsetCommit

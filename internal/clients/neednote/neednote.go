@@ -36,8 +36,8 @@ type noteValue struct {
 	Proof *needs.LoginReport `json:"proof,omitempty"`
 }
 
-// Note builds the ledger note with what an instance's clients rely on. It drops rows until the note fits the ledger's size limit. report
-// may be nil.
+// Note builds the ledger note that lists what an instance's clients rely on. It drops items from the list until the note fits the ledger's
+// size limit. report may be nil.
 func Note(instance string, s needs.Observations, report *needs.LoginReport, now time.Time) *ledger.Note {
 	for {
 		if n := note.New(instance, noteValue{now.UTC(), s, report}); len(n.Value) <= ledger.MaxNoteBytes || len(s.Rows) == 0 {
@@ -56,11 +56,12 @@ type InstanceNote struct {
 	value   *noteValue
 }
 
-// All returns every instance's note about its clients' needs, except the unreadable notes.
+// All returns the ledger notes in which the instances report what their clients rely on. It skips unreadable notes.
 func All(v *ledger.View, now time.Time) (all []InstanceNote) {
 	instances := v.Instances()
 	for _, n := range note.All(v) {
-		s, _ := note.Shared(v, n.ID) // [Read] reports the instance of an unreadable note as silent.
+		// Skip an unreadable note. [Read] then lists the note's instance among those that have not reported.
+		s, _ := note.Shared(v, n.ID)
 		if s == nil {
 			continue
 		}
@@ -77,8 +78,8 @@ func All(v *ledger.View, now time.Time) (all []InstanceNote) {
 	return all
 }
 
-// Seen returns the needs in the note. If the process that wrote the note has ended, Seen treats the process's client connections as closed,
-// and omits the results of its test logins.
+// Seen returns what the instance's clients rely on, according to the note. If the process that wrote the note has ended, Seen treats its
+// client connections as closed. Seen then also omits the results of its test logins.
 func (t InstanceNote) Seen(now time.Time) needs.Observations {
 	s := t.value.Observations
 	s.Rows = slices.Clone(s.Rows)
@@ -102,10 +103,12 @@ func (t InstanceNote) Logins(now time.Time) needs.Observations {
 	return t.Seen(now)
 }
 
-// firstNoteLimit is how long after its start an instance may have no ledger note, before it is reported as silent.
+// firstNoteLimit is how long an instance may take after its start to write its first ledger note about its clients. After this time, the
+// checks warn that the instance has not reported.
 const firstNoteLimit = 15 * time.Second
 
-// Read merges the needs from all instances' ledger notes. It skips the note of the running process of the instance self. self may be empty.
+// Read merges what the clients of all instances rely on, according to the instances' ledger notes. self is the id of the calling instance,
+// or empty. Read skips the note of self, unless an earlier process wrote that note.
 func Read(v *ledger.View, self string, now time.Time) needs.Observations {
 	parts := []needs.Observations{{}}
 	reported := map[string]bool{self: true}

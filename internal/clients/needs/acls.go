@@ -16,8 +16,8 @@ import (
 // but hides the value.
 const AllowEveryone = "allow.everyone.if.no.acl.found"
 
-// requiredRight is the ACL resource type and operation that a client needs in order to write a topic, read a topic, join a group or use a
-// transactional id. It also has their spelling for kafka-acls.sh.
+// requiredRight is the right that an ACL must grant for one kind of client access, such as writing to a topic or joining a group. It has
+// the ACL's resource type and operation, and their spelling for kafka-acls.sh.
 type requiredRight struct {
 	resource   kmsg.ACLResourceType
 	operation  kmsg.ACLOperation
@@ -36,8 +36,8 @@ func rightFor(k Kind) requiredRight {
 	return requiredRight{kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, "transactional-id", "Write"}
 }
 
-// principal returns the principal of a login on one cluster. This is the principal from the users file, or else the one that brokers derive
-// by default. It returns "" if neither is known.
+// principal returns the principal of a login on one cluster. It prefers the principal in the users file to the principal that brokers
+// derive by default. It returns "" if neither is known.
 func (c *Input) principal(l Login, side epoch.Side) string {
 	route := c.route(l, side)
 	if !route.Swap && !route.Identity {
@@ -83,8 +83,9 @@ func matchesName(a kadm.DescribedACL, name string) bool {
 	return false
 }
 
-// allow reports whether the ACLs allow a principal the access that r describes. Lockstep doesn't know which of its addresses the brokers
-// see. So allow assumes that an Allow for one host applies, and that a Deny for one host doesn't.
+// allow reports whether the ACLs allow a principal the access that r describes. An ACL can be limited to one host, and Lockstep doesn't
+// know which of its own addresses the brokers see. So allow assumes that such an ACL applies if it is an Allow, and doesn't apply if it is
+// a Deny.
 func (by aclsByPrincipal) allow(r Row, user string) (allowed bool) {
 	need := rightFor(r.Kind)
 	for _, principal := range []string{user, "User:*"} {
@@ -139,14 +140,15 @@ const (
 )
 
 // accessTo determines whether the destination would allow the access that r describes. It returns granted only if an ACL of the destination
-// allows the access. Otherwise it looks for the reason why the source allows the access. It returns accessUnknown unless there is evidence
-// that this reason doesn't apply to the destination.
+// allows the access. Otherwise it looks for the reason why the source allows the access. It returns that reason only if the reason
+// evidently doesn't apply to the destination. In all other cases it returns accessUnknown.
 func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStatus {
-	// Each principal is "" if it is not known.
+	// These are the client's principals on the source and on the destination. An unknown principal is "".
 	sourcePrincipal := j.principal(r.Login, j.To.Other())
 	destPrincipal := j.principal(r.Login, j.To)
 	from := j.Source.Rights // nil if the source's ACLs could not be read
-	// Unless the principal on the destination is certain, an ACL for another principal may apply to the client.
+	// Brokers may map a login to an unexpected principal. If they can, an ACL for another principal than destPrincipal may apply to the
+	// client.
 	certain := destPrincipal != "" && j.principalIsCertain(r)
 	switch {
 	case destACLs.allow(r, destPrincipal):
@@ -154,7 +156,8 @@ func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStat
 	case from == nil:
 		return accessUnknown
 	case from.HasAuthorizer && destPrincipal != "" && sourcePrincipal == "":
-		// The source has allowed the access to an unknown principal, so assume that one of the source's ACLs allows it.
+		// The source has allowed the access, but the client's principal on the source is not known. Assume that one of the source's ACLs
+		// allows the access.
 		return notCopied
 	case from.HasAuthorizer && destPrincipal != "" && sourceACLs.allow(r, sourcePrincipal):
 		return notCopied // The source's ACLs allow the access, and the destination's don't.
@@ -162,7 +165,7 @@ func (j *judge) accessTo(r Row, sourceACLs, destACLs aclsByPrincipal) accessStat
 		// Neither an ACL nor AllowEveryone explains why the source allows the access, so the client may be a super user.
 		return accessUnknown
 	case !from.HasAuthorizer && !certain:
-		return accessUnknown // The source has no ACLs, and the destination's may know the client by another name.
+		return accessUnknown // The source has no ACLs, and the destination's ACLs may cover the client under another principal.
 	}
 	closed := j.Destination.knownClosed()
 	if destACLs.anyCovers(r) {
@@ -232,7 +235,7 @@ func (j *judge) reportUnreadACLs(rows []Row) {
 	}
 }
 
-// describeRights lists the first few of the rights that the rows require, for a message.
+// describeRights lists the first few of the rights that the clients in rows require, for a message.
 func (j *judge) describeRights(rows []Row) string {
 	var all []string
 	for _, r := range rows {

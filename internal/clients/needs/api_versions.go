@@ -112,8 +112,8 @@ func (j *judge) checkVersions() {
 	}
 }
 
-// checkUnserved reports the clients that send API versions which the front doesn't support. The finding is only a warning, because the
-// front refuses such a request before any broker has authenticated the sender.
+// checkUnserved reports the clients that send API versions which the front doesn't support. The finding is only a warning, because anybody
+// can cause it. The front refuses such a request before any broker has authenticated the sender.
 func (j *judge) checkUnserved() {
 	rows := filterRows(j.Seen.Rows, func(r Row) bool { return r.Kind == Unserved && j.Now.Sub(r.Last) <= activeTimeout })
 	if len(rows) > 0 {

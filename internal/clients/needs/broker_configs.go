@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// strictestValue returns the value of r's config that restricts clients most, among the values of the cluster's brokers. shown is false if
+// strictestValue returns the value of a config on the broker that restricts clients most. r is the rule for the config. shown is false if
 // no broker shows the config.
 func (o *Offer) strictestValue(r configRule) (value string, shown bool) {
 	values := o.Settings[r.key].Values
@@ -68,7 +68,8 @@ func formatValue(value string) string {
 	return quoted(value)
 }
 
-// neededValue returns the value that the clients of r rely on, in the format of a broker config.
+// neededValue returns the value that clients rely on according to r, such as their session timeout. The result has the format of a broker
+// config.
 func neededValue(r Row) string {
 	if r.Kind == Assignor || r.Kind == Creates {
 		return r.Name
@@ -76,10 +77,10 @@ func neededValue(r Row) string {
 	return strconv.FormatInt(r.Value, 10)
 }
 
-// refusedBy returns the clients' needs, such as session timeouts, that brokers would refuse if r's config had the given value. does
-// describes the most demanding of these needs, and wanted is the value to recommend for the config. r.worse(a, b) reports whether a is
-// stricter than b.
-func (j *judge) refusedBy(r configRule, value string) (rows []Row, does, wanted string) {
+// refusedBy finds the clients' values, such as session timeouts, that brokers would refuse if a config had the given value. r is the rule
+// for the config, and r.worse(a, b) reports whether a is stricter than b. demand describes the most demanding of the refused values, for a
+// message. wanted is the value to recommend for the config.
+func (j *judge) refusedBy(r configRule, value string) (rows []Row, demand, wanted string) {
 	sourceValue, known := j.Source.strictestValue(r)
 	rows = filterRows(j.needs[r.need], func(row Row) bool {
 		_, exists := j.Source.Topics[row.Name]
@@ -87,7 +88,7 @@ func (j *judge) refusedBy(r configRule, value string) (rows []Row, does, wanted 
 		case row.API != r.api.Int16() || !r.worse(value, neededValue(row)):
 			return false // The config is about another API, or the value allows what the clients request.
 		case known && r.worse(sourceValue, neededValue(row)):
-			return false // The source now refuses the need too, so no working client relies on the need any more.
+			return false // The source now refuses the clients' value too, so no working client uses that value any more.
 		}
 
 		// Creates means that a client has requested the metadata of a topic that didn't exist. The client relies on automatic creation only
@@ -102,11 +103,11 @@ func (j *judge) refusedBy(r configRule, value string) (rows []Row, does, wanted 
 			wanted = neededValue(row)
 		}
 	}
-	does = strings.Replace(r.description, "%s", formatValue(wanted), 1)
+	demand = strings.Replace(r.description, "%s", formatValue(wanted), 1)
 	if r.need == Creates || r.need == Deletes {
 		wanted = "true"
 	}
-	return rows, does, cmp.Or(sourceValue, wanted)
+	return rows, demand, cmp.Or(sourceValue, wanted)
 }
 
 func (j *judge) checkSettings() {
@@ -157,8 +158,8 @@ func (j *judge) checkSettings() {
 	}
 }
 
-// checkTopics reports the clients that create topics with more replicas than the destination has brokers. It also reports the clients that
-// use topics which the destination lacks and no mirror copies.
+// checkTopics reports the clients that create topics with more replicas than the destination has brokers. It also reports the clients of
+// topics that are missing on the destination and are not mirrored.
 func (j *judge) checkTopics() {
 	to := &j.Destination
 	wide := filterRows(j.needs[Replicas], func(r Row) bool { return int(r.Value) > to.Brokers })

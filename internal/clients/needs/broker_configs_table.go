@@ -15,15 +15,15 @@ import (
 // clients, and which observed behaviour of clients depends on the config.
 type configRule struct {
 	key string
-	// worse reports whether value is stricter or less safe than the value than, which is the source's value or the value that a client
-	// needs.
+	// worse reports whether its first argument is stricter or less safe than its second. The second argument is the source's value, or the
+	// value that a client needs.
 	worse func(value, than string) bool
 	gate  string // the gate that shows a difference; empty means GateSettings
 
-	need         Kind // the kind of need that depends on the config; empty if no request reveals such a need
+	need         Kind // the kind of client behaviour that depends on the config; empty if requests don't reveal such behaviour
 	api          kmsg.Key
 	kafkaDefault string // the value to assume if the brokers hide the config
-	description  string // describes the need in messages; %s stands for the clients' value
+	description  string // describes that behaviour in messages; %s stands for the clients' value
 }
 
 // aboutLogins reports whether a config says how clients log in, or how a login becomes a principal.
@@ -63,7 +63,8 @@ func brokerRules() []configRule {
 		// Most managed clusters that hide this config have it set to false.
 		{key: autoCreate, worse: turnedOff, need: Creates, kafkaDefault: "false", description: "topics that are created on demand, such as %s"},
 	},
-		// These limits are reached by all clients together, or after a long time.
+		// No single request shows whether clients depend on these limits. The limits are reached by all clients together, or after a long
+		// time.
 		rulesFor("", lower, `connections.max.idle.ms fetch.max.bytes group.share.max.share.sessions max.connection.creation.rate max.connections
 			max.connections.per.ip max.incremental.fetch.session.cache.slots max.request.partition.size.limit offsets.commit.timeout.ms
 			producer.id.expiration.ms sasl.server.max.receive.size telemetry.max.bytes transactional.id.expiration.ms
@@ -124,16 +125,17 @@ func differs(value, than string) bool   { return value != than }
 func turnedOff(value, than string) bool { return value == "false" && than != "false" }
 func turnedOn(value, than string) bool  { return value == "true" && than != "true" }
 
-// lacksItem reports whether the list than has an item that is missing from the list value. It ignores package names and the suffix
-// "Assignor", because Kafka 3 lists assignors by class name and Kafka 4 by short name.
-func lacksItem(value, than string) bool {
-	return slices.ContainsFunc(strings.Split(than, ","), func(item string) bool {
+// lacksItem reports whether the comma-separated list in value lacks an item of the list in required. It ignores package names and the
+// suffix "Assignor", because Kafka 3 lists assignors by class name and Kafka 4 by short name.
+func lacksItem(value, required string) bool {
+	return slices.ContainsFunc(strings.Split(required, ","), func(item string) bool {
 		item = strings.TrimSpace(item[strings.LastIndex(item, ".")+1:])
 		return !listContains(value, strings.TrimSuffix(item, "Assignor"))
 	})
 }
 
-// narrower reports whether the migration policy value forbids a change of group protocol that the policy than allows.
-func narrower(value, than string) bool {
-	return !strings.EqualFold(value, than) && !listContains(value, "bidirectional") && !listContains(than, "disabled")
+// narrower compares two values of group.consumer.migration.policy. It reports whether value forbids a change of group protocol that other
+// allows.
+func narrower(value, other string) bool {
+	return !strings.EqualFold(value, other) && !listContains(value, "bidirectional") && !listContains(other, "disabled")
 }

@@ -9,7 +9,8 @@ type Comparison struct {
 	Found  []problem.Problem
 }
 
-// AddUnknown adds a problem which says that something could not be determined. what completes the sentence "it is not known …".
+// AddUnknown adds a problem which says that something could not be determined. The problem's message is "it is not known WHAT, because
+// WHY".
 func (c *Comparison) AddUnknown(what, why, remedy string) {
 	c.Found = append(c.Found, problem.Problem{Unknown: what, Cause: "it is not known " + what + ", because " + why, Remedy: remedy})
 }

@@ -50,20 +50,21 @@ const (
 // activeTimeout is how long a client counts as running after a front last observed it.
 const activeTimeout = 10 * time.Minute
 
-// Finding is one result of checking whether clients would work on the destination. It reports something that clients rely on and the
-// destination doesn't provide, or another difference between the clusters. A blocking finding forbids a planned switch.
+// Finding is one result of checking whether clients would work on the destination. It reports that the destination lacks something that
+// clients rely on, or that the clusters differ in another way. A blocking finding forbids a planned switch.
 type Finding struct {
 	problem.Problem
 	Gate string
-	// Last is when a client last relied on the subject of the finding. If Last is zero, the verdict omits the finding, and only the gates
-	// and `lockstep check` show it.
+	// Last is when a client last relied on the login, setting or right that the finding is about. If Last is zero, the verdict omits the
+	// finding, and only the gates and `lockstep check` show it.
 	Last          time.Time
 	WarnInVerdict bool // The verdict shows the finding only as a warning, because no client is known to be refused.
 	Transient     bool // The problem goes away by itself, so a switch waits instead of failing.
 }
 
 // Troubles returns the findings that the verdict shows. An operator can't override the verdict with --force, so a finding blocks only if it
-// affects a running client. Troubles omits the differences that no client depends on, because they would keep an alert firing permanently.
+// affects a running client. Troubles omits differences between the clusters that affect no client, because they would keep an alert firing
+// permanently.
 func Troubles(found []Finding, now time.Time) (troubles []problem.Problem) {
 	for _, f := range found {
 		if !f.Last.IsZero() {
@@ -107,8 +108,8 @@ type Input struct {
 type judge struct {
 	Input
 	latest      latestNeeds
-	needs       map[Kind][]Row // the needs that the destination must meet
-	destResults clusterResults // which needs the destination has accepted or refused
+	needs       map[Kind][]Row // what the clients rely on, and the destination must therefore support
+	destResults clusterResults // what the destination has accepted or refused so far
 	found       []Finding
 }
 
@@ -120,13 +121,13 @@ func newJudge(c Input) *judge {
 	for _, r := range c.Seen.Rows {
 		switch {
 		case !r.acceptedFromClient():
-			// The brokers have refused the need, or only a front has tested it. So no working client relies on the need.
+			// The brokers have refused this login or request, or it was only a front's test. So no working client relies on it.
 		case r.Side == c.To && !r.Kind.isSentOnce():
-			// The destination has accepted the need, and therefore meets it. A need such as a session timeout is checked even then, because
-			// a client sends the value once and goes on relying on it at either cluster.
+			// The destination has already accepted this login or request, so no check is needed. Values that a client sends only once, such
+			// as a session timeout, are checked anyway. A client goes on relying on such a value at either cluster.
 		case j.isRecent(r) || !j.latest.replaced(r):
-			// An old need counts too, because it may belong to a monthly job. The exception is an old need that its clients have since
-			// replaced, for example with a newer API version after an upgrade.
+			// An old observation counts too, because it may come from a monthly job. It doesn't count if its clients have since changed to
+			// another value, such as a newer API version after an upgrade.
 			j.needs[r.Kind] = append(j.needs[r.Kind], r)
 		}
 	}
@@ -159,8 +160,8 @@ func Judge(c Input) []Finding {
 
 func (j *judge) isRecent(r Row) bool { return j.Now.Sub(r.Last) <= waves.Recent }
 
-// isCurrent reports whether a need is still in use, so that a switch is forbidden unless the destination meets the need. The need of a
-// nightly job counts as in use.
+// isCurrent reports whether clients still rely on the login, API version or other value in r. If so, a switch is forbidden unless the
+// destination supports that value. A value that only a nightly job uses still counts.
 func (j *judge) isCurrent(r Row) bool { return j.isRecent(r) && !j.latest.replaced(r) }
 
 // reportUnmet adds a finding that the destination would refuse the clients in rows. It does nothing if rows is empty. why is the text that
@@ -198,7 +199,8 @@ func (j *judge) reportUnknown(gate, unknown, cause, remedy string, command probl
 	})
 }
 
-// checkMissingData warns if the list of the clients' needs is incomplete, because an instance has not reported or has dropped some needs.
+// checkMissingData warns if the list of what clients rely on is incomplete. An instance may not have reported yet, or may have dropped
+// observations for lack of room.
 func (j *judge) checkMissingData() {
 	if len(j.Seen.Silent) > 0 {
 		j.reportUnknown(GateSettings, unknownNeeds, "it is not known what the clients of "+countAndList("instance", j.Seen.Silent)+" rely on",

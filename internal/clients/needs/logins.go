@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// TLSAlertPrefix begins the text of a refusal if the broker has aborted the TLS handshake with an alert.
+// TLSAlertPrefix begins the description of a refused connection if the broker has aborted the TLS handshake with an alert.
 const TLSAlertPrefix = "the alert "
 
 // Entrance returns the part of a login that can be tested without a secret: the SASL mechanism, the certificate's subject and the listener.
@@ -94,10 +94,12 @@ func (j *judge) loginStatusOf(r Row) loginStatus {
 	case lacks && !accepted && knows(j.Source):
 		return userMissing // Only the source lists the user, and no login has worked at the destination.
 	case lacks && !accepted && openAndListsOthers:
-		return userMissing // A client is logged in as this user. The destination lists only other users, and has never accepted the login.
+		// A client is currently logged in with this user name. The destination lists only other users, and has never accepted the login.
+		return userMissing
 	case works && (!namelessWrongNonce || !j.Destination.hasKafka4()):
-		// The destination has accepted the login. The exception in the condition is for Kafka 4 and an unnamed library that sends a wrong
-		// nonce. All unnamed libraries share one result, so the accepted login may have come from a correct library.
+		// The destination has accepted the login. That is not enough if the destination runs Kafka 4, and the client's library is unnamed
+		// and sends a wrong SCRAM nonce. All unnamed libraries share one result, so the accepted login may have come from another, correct
+		// library.
 		return loginWorks
 	case r.Value == WrongNonce && j.Destination.hasKafka4():
 		return nonceRefused
@@ -117,7 +119,8 @@ func (s Observations) ProvenBefore(requested time.Time) bool {
 	return slices.ContainsFunc(s.Proofs, func(p LoginReport) bool { return len(p.Ways) > 0 && p.Asked.Before(requested) })
 }
 
-// AwaitsTrials reports whether some login is in use and can be tested, but has not been tested at the destination since the given time.
+// AwaitsTrials reports whether the test of some login at the destination is still outstanding. It considers the logins that are in use and
+// can be tested. Tests from before the given time don't count.
 func AwaitsTrials(c Input, since time.Time) bool {
 	tried := map[Need]bool{}
 	users := map[Login]bool{}
@@ -189,16 +192,16 @@ func (j *judge) checkLogins() {
 		j.reportUnmet(GateUsers, what, rows, why,
 			"Give the destination a listener with the source's kind of login, and put its address into Lockstep's file.", nil)
 	})
-	// tryWithoutSASL has the clients that use no SASL, and that the destination could still refuse. route says how Lockstep would connect
-	// such a client to the destination.
+	// withoutSASL has the clients that use no SASL, and that the destination could still refuse. route says how Lockstep would connect such
+	// a client to the destination.
 	withoutSASL := filterRows(j.needs[Connects], func(r Row) bool {
 		route := j.route(r.Login, j.To)
 		if r.Mechanism != "" {
-			return false // The client uses SASL. Its row of the kind LogsIn, which has the user, is checked instead.
+			return false // The client uses SASL, so its full login with the user name (LogsIn) is checked instead.
 		}
 
-		// The destination may refuse a TLS certificate, which is either the client's own or the one that the listener uses for all clients.
-		// The destination may also refuse connections to a Port other than 0, because Lockstep's own connections don't test that port.
+		// The destination may refuse the TLS certificate, which is either the client's own or the listener's certificate for all clients. A
+		// connection may also fail if route.Port is set, because Lockstep's own connections don't use that port and so have not tested it.
 		showsCertificate := r.Subject+route.Subject != "" && route.TLS
 		return showsCertificate || route.Port != 0
 	})

@@ -26,7 +26,7 @@ type Route struct {
 }
 
 // Routes describes how each of Lockstep's listeners connects its clients to each of the two clusters. It is indexed by listener and then by
-// cluster. It is nil unless some listener swaps logins or connects to a special broker port.
+// cluster. It is nil if all listeners pass logins through, and use the same broker port as Lockstep itself.
 type Routes [][2]Route
 
 // Index returns the index of the listener that a login uses. If that listener has been removed, Index returns 0, for the first listener.
@@ -54,7 +54,7 @@ func (w Routes) Pass() bool {
 	return len(w) == 0 || slices.ContainsFunc(w, func(both [2]Route) bool { return !swapsLogins(both) })
 }
 
-// Claim returns the part of a login by which the login is looked up in the users file. If the login uses SASL, Claim drops the
+// Claim returns the fields of a login that are used to find its entry in the users file. If the login uses SASL, Claim drops the
 // certificate's subject.
 func (l Login) Claim() Login {
 	if l.Mechanism != "" {
@@ -63,9 +63,9 @@ func (l Login) Claim() Login {
 	return l
 }
 
-// verifiable reports whether a need is a complete login that could match an entry of the users file. That file has the passwords and
-// certificate subjects with which Lockstep verifies clients itself. A need of the kind Connects has only a SASL mechanism and a
-// certificate's subject. A need of the kind LogsIn also has the SASL user.
+// verifiable reports whether n is a complete login that could match an entry of the users file. That file has the passwords and certificate
+// subjects with which Lockstep verifies clients itself. If n.Kind is Connects, n has only a SASL mechanism and a certificate's subject. If
+// n.Kind is LogsIn, n also has the SASL user.
 func (n Need) verifiable() bool {
 	if n.Mechanism == "" {
 		return n.Kind == Connects && n.Subject != ""
@@ -84,8 +84,8 @@ func (s Observations) Logins() Observations {
 	return s
 }
 
-// Claims adds the logins that each instance must test with the credentials of its users file to the set into. These are the logins in s
-// that real clients have used at listeners which swap logins.
+// Claims collects the logins that each instance must test with the credentials of its users file. These are the logins in s that real
+// clients have used at listeners which swap logins. The parameter into is the set that receives the logins.
 func (s Observations) Claims(w Routes, now time.Time, into map[Login]bool) {
 	for _, r := range s.Rows {
 		if !r.verifiable() || !r.acceptedFromClient() {
@@ -99,8 +99,8 @@ func (s Observations) Claims(w Routes, now time.Time, into map[Login]bool) {
 	}
 }
 
-// Current returns a copy of s without the rows that can no longer forbid a switch. These are old rows, and rows whose clients have changed
-// to other logins.
+// Current returns a copy of s with only the logins and other values that clients still rely on. It omits old observations, and values that
+// their clients have since replaced. These can no longer forbid a switch.
 func (s Observations) Current(now time.Time) Observations {
 	s.Rows = filterRows(s.Rows, newJudge(Input{Now: now, Seen: s}).isCurrent)
 	return s
@@ -123,15 +123,15 @@ type State string
 // These are the values of [State].
 const (
 	Accepted       State = "accepted"
-	PartlyAccepted State = "partly" // only one of the entry's two passwords is accepted
+	PartlyAccepted State = "partly" // The users file has two passwords for the user, and the cluster accepts only one.
 	Failed         State = "failed"
 	Missing        State = "missing" // the users file has no entry
-	Unsafe         State = "unsafe"  // The login is not tested, because the test would protect its secret less well.
+	Unsafe         State = "unsafe"  // The login is not tested, because a test would send its secret over a less secure connection.
 	Pending        State = "pending" // The test has not run yet, or has got no response.
 )
 
-// Result is the result of a test login at one cluster: whether the login worked and why not, and whether real clients use the login. Logins
-// with an equal Result are grouped into one [Outcome].
+// Result is the result of a test login at one cluster. It says whether the login worked, the reason for a failure, and whether real clients
+// use the login. Logins with an equal Result are grouped into one [Outcome].
 type Result struct {
 	Side  epoch.Side `json:"side"`
 	Swap  bool       `json:"swap,omitempty"` // The test used the credentials that Lockstep swaps in, and not the client's own.
@@ -147,14 +147,14 @@ type Outcome struct {
 	Result
 	Count int      `json:"count"`
 	Names []string `json:"names,omitempty"` // the names of the first few users
-	// Marks is the sorted concatenation of short hashes, one for each login that a front has observed. The hashes show which logins the
-	// instance has tested, so that an untested login doesn't count as accepted. They are short enough that 10,000 logins with long
-	// certificate subjects fit into a ledger note.
+	// Marks is a sorted concatenation of short hashes, one for each of these logins that a front has observed. The hashes show which logins
+	// the instance has tested, so that an untested login doesn't count as accepted. With hashes in place of long certificate subjects,
+	// 10,000 logins fit into a ledger note.
 	Marks string `json:"marks,omitempty"`
 }
 
-// Port is the result of testing a special broker port, to which one of Lockstep's listeners connects its clients. The listener's config key
-// "at" sets that port.
+// Port is the result of testing a broker port to which one of Lockstep's listeners connects its clients. The listener's config key "at"
+// sets that port, in place of the port that Lockstep itself uses.
 type Port struct {
 	Side     epoch.Side `json:"side"`
 	Listener int        `json:"listener"`
@@ -173,15 +173,16 @@ type LoginReport struct {
 	Ways     Routes    `json:"ways"`
 	Ports    []Port    `json:"ports,omitempty"`
 	Outcomes []Outcome `json:"outcomes,omitempty"`
-	Asked    time.Time `json:"asked,omitzero"` // the time of the latest request for which the instance has finished all tests
+	// Asked is the time of the latest request to test logins that the instance has carried out completely.
+	Asked time.Time `json:"asked,omitzero"`
 
 	Broken string    `json:"broken,omitempty"` // the error, if the instance's users file or a file that it refers to is broken
 	Digest string    `json:"digest,omitempty"` // a hash of the names and principals in the users file
 	Since  time.Time `json:"since,omitzero"`   // when Digest last changed
 }
 
-// Of returns a copy of the report with Instance set. p is nil for an instance that neither swaps logins nor uses special broker ports, and
-// Of then returns an empty report.
+// Of returns a copy of the report with Instance set. If p is nil, Of returns an empty report. p is nil for an instance that swaps no logins
+// and has no separately configured broker ports.
 func (p *LoginReport) Of(instance string) LoginReport {
 	named := *cmp.Or(p, &LoginReport{})
 	named.Instance = instance

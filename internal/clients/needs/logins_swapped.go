@@ -142,8 +142,8 @@ func (j *judge) portProblems() (all []reported[loginProblem]) {
 }
 
 // reportAsWarning adds a finding that the verdict shows as a warning, even if the finding forbids a planned switch.
-func (j *judge) reportAsWarning(p problem.Problem, passing bool) {
-	j.found = append(j.found, Finding{Problem: p, Gate: GateUsers, Last: j.Now, WarnInVerdict: true, Transient: passing})
+func (j *judge) reportAsWarning(p problem.Problem, transient bool) {
+	j.found = append(j.found, Finding{Problem: p, Gate: GateUsers, Last: j.Now, WarnInVerdict: true, Transient: transient})
 }
 
 func (j *judge) reportPending(d reported[loginProblem]) {
@@ -166,8 +166,8 @@ func (j *judge) checkSwappedLogins() {
 	})
 	j.reportUnverifiable(filterRows(rows, func(r Row) bool { return j.route(r.Login, j.To).Swap }))
 	rows = filterRows(rows, func(r Row) bool { return r.verifiable() && j.listenerRefusal(r) == "" })
-	// Check the file's password at the source too. If the source accepts that password, it is the one that the clients have. After a
-	// switch, Lockstep will require that password from the clients.
+	// Check the users file's password at the source too. If the source accepts that password, the clients must have the same password. This
+	// matters because, after a switch, Lockstep verifies the clients against the users file.
 	withPassword := filterRows(rows, func(r Row) bool { return r.Mechanism != "" && !j.route(r.Login, j.To.Other()).Swap })
 	for _, d := range slices.Concat(j.loginProblems(rows, j.To), j.loginProblems(withPassword, j.To.Other())) {
 		switch w := d.what; {
@@ -191,7 +191,8 @@ func (j *judge) checkSwappedLogins() {
 		}
 	}
 	j.checkIdleLogins(j.To, rows)
-	j.checkIdleLogins(j.To.Other(), j.activeSwappedAt(j.To.Other())) // reportLockedOut reports the logins of running clients on their current cluster.
+	// This skips the running clients on their current cluster, because reportLockedOut reports them.
+	j.checkIdleLogins(j.To.Other(), j.activeSwappedAt(j.To.Other()))
 }
 
 // checkInstances checks each instance's users file and broker ports, regardless of which clients the fronts have observed.
@@ -351,12 +352,11 @@ func (j *judge) checkInstancesAgree() {
 	}
 }
 
-// lack reports whether some listener swaps logins or connects to a special broker port in other, but not in w. w and other each describe
-// the listeners of one instance or configuration file. After such a difference, a client's treatment depends on the instance that the
-// client connects to.
+// lack reports whether other has a special setting for some listener that is missing in w. A special setting is the swapping of logins, or
+// a broker port that differs from Lockstep's own (Port is not 0). w and other each describe the listeners of one instance or configuration
+// file. With such a difference, a client's treatment depends on the instance that it connects to.
 //
-// lack doesn't compare the numbers of special ports, because they may differ between sites. Port 0 means the port that Lockstep itself
-// uses.
+// lack doesn't compare the ports' numbers, because they may differ between sites.
 func (w Routes) lack(other Routes) bool {
 	for i, both := range other {
 		for side, o := range both {
@@ -409,17 +409,18 @@ func (j *judge) reportLockedOut() map[Login]bool {
 	return named
 }
 
-// swappedAt returns the observed logins that Lockstep would swap at the given cluster, whichever cluster they were observed at. It returns
-// only logins that the users file can have, and with which a real client has logged in. So a stranger's failed login raises no alarm.
+// swappedAt returns the observed logins that Lockstep would swap at the given cluster. The logins may have been observed at either cluster.
+// A login counts only if the users file can have an entry for it, and a real client has used it successfully. So a stranger's failed login
+// raises no alarm.
 func (j *judge) swappedAt(side epoch.Side) []Row {
 	return filterRows(j.Seen.Rows, func(r Row) bool {
 		return r.verifiable() && r.acceptedFromClient() && j.route(r.Login, side).Swap
 	})
 }
 
-// activeSwappedAt returns the logins from swappedAt whose clients are running. A client counts as running if a front has observed it
-// recently, or if an instance reports that its login has recently failed. The second test is for clients that have only a certificate,
-// whose rows are not refreshed while the brokers refuse their user.
+// activeSwappedAt returns the logins that Lockstep would swap at the given cluster, and whose clients are running. A client counts as
+// running if a front has observed it recently, or if its login has recently failed. The second test is for clients that have only a
+// certificate. While the brokers refuse such a client's user, the fronts store no new observation of the client.
 //
 // activeSwappedAt doesn't check whether a client has changed to another login, because clients with different logins can share a default
 // client id.
@@ -442,8 +443,8 @@ func (j *judge) checkIdleLogins(side epoch.Side, judged []Row) {
 	}
 }
 
-// JudgeWithoutFront checks the test logins of an instance that serves the only cluster that remains after a migration. Such an instance has
-// no front, so it has no observations of clients.
+// JudgeWithoutFront checks the test logins of an instance that has no front. After a migration, such an instance serves the one remaining
+// cluster. Without a front, the instance has no observations of clients.
 func JudgeWithoutFront(p LoginReport, now time.Time) []Finding {
 	j := newJudge(Input{Now: now, To: epoch.SideDestination, Routes: p.Ways, Seen: Observations{Proofs: []LoginReport{p}}})
 	j.reportLockedOut()

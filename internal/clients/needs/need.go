@@ -15,7 +15,8 @@ import (
 // values are stored in the ledger.
 type Kind string
 
-// These are the kinds of needs. Each comment says what the client does, and which fields of [Need] have the details.
+// These are the kinds of things that a client can rely on. Each comment says what the client does, and which fields of [Need] have the
+// details.
 const (
 	// The client connects with the SASL Mechanism and the certificate Subject. This part of a login needs no secret.
 	Connects Kind = "connects"
@@ -48,10 +49,10 @@ const (
 const (
 	WrongNonce = 1 + iota // The client's last SCRAM message doesn't repeat the broker's nonce.
 	Delegated             // The client logs in with a delegation token.
-	Fragile               // The client's library could fail if a front diverted a login to the other cluster for a test.
+	Fragile               // The client's library could fail if a front sent one of its logins to the other cluster as a test.
 )
 
-// ByID is the prefix of a need's Name if the front knows only the topic's id. The id follows in hexadecimal digits.
+// ByID is the prefix of [Need.Name] for a topic of which the front knows only the id. The id follows in hexadecimal digits.
 const ByID = "id:"
 
 func (k Kind) isLogin() bool { return k == Connects || k == LogsIn }
@@ -61,13 +62,14 @@ func (k Kind) isAccess() bool {
 	return k == Writes || k == Reads || k == Joins || k == Transacts || k == Finds
 }
 
-// isSentOnce reports whether a client sends a need of this kind only once, and then relies on it on all connections and on either cluster.
+// isSentOnce reports whether a client sends a value of this kind only once, as with a session timeout. The client then relies on the value
+// on all its connections, and on either cluster.
 func (k Kind) isSentOnce() bool {
 	return k == TransactionTimeout || k == SessionTimeout || k == Assignor
 }
 
-// isExclusive reports whether a client has only one need of this kind at a time. A newer need of such a kind replaces the older need, which
-// would otherwise go on forbidding a switch.
+// isExclusive reports whether a client has only one value of this kind at a time, such as one login. A newer value then replaces the older
+// value, which would otherwise go on forbidding a switch.
 func (k Kind) isExclusive() bool {
 	switch {
 	case k.isLogin() || k.isSentOnce():
@@ -78,8 +80,8 @@ func (k Kind) isExclusive() bool {
 	return k == Protocol // A client's group has one protocol.
 }
 
-// lastsWithConn reports whether a need of this kind counts as in use until the client's connection closes. Needs of the other kinds are
-// single events. The use of a transactional id is an event too, because some clients use a new id for each transaction.
+// lastsWithConn reports whether a client keeps relying on something of this kind, such as a login, until its connection closes. The other
+// kinds are single events. The use of a transactional id is an event too, because some clients use a new id for each transaction.
 func (k Kind) lastsWithConn() bool { return k.isExclusive() || k == Writes || k == Reads || k == Joins }
 
 // Login is the identity with which a client authenticates: its SASL mechanism and user, and the subject of its TLS certificate. It never
@@ -87,8 +89,8 @@ func (k Kind) lastsWithConn() bool { return k.isExclusive() || k == Writes || k 
 type Login struct {
 	Mechanism string `json:"mechanism,omitempty"` // the SASL mechanism
 	User      string `json:"user,omitempty"`      // the SASL user; empty if the mechanism hides the user
-	// Subject is the subject of the certificate that the front passes on to the brokers. If there are [Routes], Subject is exactly the
-	// subject of the client's own certificate.
+	// Subject is the subject of the TLS certificate that the front passes on to the brokers. If some listener swaps logins or has its own
+	// broker port ([Routes]), Subject is exactly the subject of the client's own certificate.
 	Subject  string `json:"subject,omitempty"`
 	Listener int    `json:"listener,omitempty"` // the index of the client's listener in [Routes]
 }
@@ -125,8 +127,8 @@ func (n Need) Triable() bool {
 	return n.SCRAM() || n.Repeatable()
 }
 
-// Gist returns the need without the fields that can differ between an acceptance and a refusal of the same need. The result is the key by
-// which acceptances and refusals are matched.
+// Gist returns the key by which a cluster's acceptances and refusals of the same login or request are matched. The key is n without the
+// fields that can differ between an acceptance and a refusal.
 func (n Need) Gist() Need {
 	switch {
 	case n.Kind == LogsIn && n.Repeatable():
@@ -139,21 +141,22 @@ func (n Need) Gist() Need {
 
 // These are the values of [Key.Refusal] that are not Kafka errors.
 const (
-	Closed   = "a closed connection" // The broker closed the connection instead of responding.
-	Withheld = "withheld"            // The front didn't test the login, because the test would have protected the secret less well.
+	Closed = "a closed connection" // The broker closed the connection instead of responding.
+	// The front didn't test the login, because a test would have sent the secret over a less secure connection.
+	Withheld = "withheld"
 )
 
-// Key identifies a row in the table of what clients rely on. It consists of one need, such as a login or an API version, the front and the
-// cluster at which the need was observed, and whether that cluster refused the need.
+// Key identifies a row in the table of what clients rely on. It has one such thing, for example a login or an API version. It also says at
+// which front and cluster this was observed, and whether that cluster refused it.
 type Key struct {
 	Front string     `json:"front"` // the client's wave, or else its mirror
 	Side  epoch.Side `json:"side"`
 	Need
-	Refusal string `json:"refusal,omitempty"` // empty if the brokers have accepted it
+	Refusal string `json:"refusal,omitempty"` // the brokers' error; empty if the brokers have accepted the login or request
 	Tried   bool   `json:"tried,omitempty"`   // The request was a front's test, and did not come from a client.
 }
 
-// acceptedFromClient reports whether the brokers have accepted the need from a client itself, and not in a front's trial.
+// acceptedFromClient reports whether the brokers have accepted the login or request from a real client, and not in a front's test.
 func (k Key) acceptedFromClient() bool { return k.Refusal == "" && !k.Tried }
 
 func (k Key) compare(o Key) int {
@@ -171,21 +174,21 @@ type ExampleClient struct {
 	At      time.Time `json:"at"`
 }
 
-// Row is an entry in the table of what clients rely on. It has one need, such as a login or an API version, one cluster's response to that
-// need, and a few example clients. The table has no row for each client, so applications that use new client ids at each start don't fill
-// it.
+// Row is an entry in the table of what clients rely on. It has one such thing, for example a login or an API version, with one cluster's
+// response and a few example clients. The table has no row for each client, so applications that use new client ids at each start don't
+// fill it.
 type Row struct {
 	Key
 	Open    bool            `json:"open,omitempty"`  // A connection that relies on the need is still open.
 	Last    time.Time       `json:"last"`            // when a client last relied on the need
 	Times   int             `json:"times,omitempty"` // how often the need was refused
 	Clients []ExampleClient `json:"clients"`         // the newest first
-	More    bool            `json:"more,omitempty"`  // More clients had the need than Clients lists.
+	More    bool            `json:"more,omitempty"`  // More says that Clients is incomplete.
 }
 
 const maxExamples = 3
 
-// lastRequested returns the time of the last observed request that had the need.
+// lastRequested returns when a front last observed a request that matches the row.
 func (r *Row) lastRequested() time.Time {
 	if len(r.Clients) == 0 {
 		return r.Last
@@ -206,7 +209,7 @@ func (r *Row) merge(o Row) {
 		switch {
 		case slices.ContainsFunc(r.Clients, func(has ExampleClient) bool { return has.Client == c.Client }):
 		case len(r.Clients) == maxExamples, len(r.Clients) == 1 && r.Kind.isAccess():
-			// Rows about accesses are numerous, so each keeps only one client.
+			// Rows about access to topics, groups and transactional ids are numerous, so each such row keeps only one client.
 			r.More = true
 		default:
 			r.Clients = append(r.Clients, c)
@@ -276,8 +279,8 @@ func (s Observations) Of(mirror string, sel *waves.Selection) Observations {
 	return s
 }
 
-// Storable returns a copy of s that is safe to store in the ledger. It omits the refused logins of users that no cluster has accepted
-// according to all, because such a user name may be a mistyped password.
+// Storable returns a copy of s that is safe to store in the ledger. It omits a refused login unless some cluster has accepted the same user
+// name, because the name may be a mistyped password. The parameter all has the observations in which accepted user names are looked up.
 func (s Observations) Storable(all Observations) Observations {
 	users := map[string]bool{"": true}
 	for _, r := range all.Rows {
@@ -309,8 +312,8 @@ func filterRows(rows []Row, keep func(Row) bool) (kept []Row) {
 	return kept
 }
 
-// latestNeeds maps each client id to the login, API versions, timeouts and other single-valued settings that the client used last. It is
-// used to recognise older values that a client has since replaced, and that therefore no longer matter for a switch.
+// latestNeeds maps each client id to the login, API versions and timeouts that the client used last. It is used to recognise values that a
+// client has since replaced. Such values no longer matter for a switch.
 type latestNeeds map[needSlot]latestNeed
 
 // needSlot is the key of [latestNeeds]. It identifies one setting of which a client has only one value at a time, such as the client's
@@ -339,8 +342,8 @@ func latestNeedsIn(rows []Row) latestNeeds {
 	s := latestNeeds{}
 	for _, r := range rows {
 		for _, c := range r.Clients {
-			// A slot is one client id and one kind of need. Keep the newest need for each slot, but only if the brokers accepted the need
-			// from the client itself. A refused request, or a front's test, doesn't show that the client has given up its older need.
+			// Keep the newest value for each client id and kind, but only if the brokers accepted the value from the client itself. A
+			// refused request, or a front's test, doesn't show that the client has given up its older value.
 			if k := slotOf(r.Need, c); r.Kind.isExclusive() && r.acceptedFromClient() && c.At.After(s[k].at) {
 				s[k] = latestNeed{r.Need, c.At}
 			}
@@ -349,7 +352,7 @@ func latestNeedsIn(rows []Row) latestNeeds {
 	return s
 }
 
-// replaced reports whether all clients of a row have disconnected, and have since used another need of the same kind, such as a newer API
+// replaced reports whether all clients of a row have disconnected, and have since used another value of the same kind, such as a newer API
 // version.
 func (s latestNeeds) replaced(r Row) bool {
 	return !r.Open && r.Kind.isExclusive() && !slices.ContainsFunc(r.Clients, func(c ExampleClient) bool {

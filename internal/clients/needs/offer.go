@@ -12,12 +12,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Offer describes what a cluster provides to its clients: its API versions, broker configs, topics, users and ACLs. Lockstep compares it
-// with what the clients rely on before a switch. A nil field is not known, and the code that failed to read the field reports the failure.
+// Offer describes what a cluster provides to its clients: its API versions, broker configs, topics, users and ACLs. Before a switch,
+// Lockstep compares it with what the clients rely on. A field is nil if it could not be read. The code that tried to read the field reports
+// that failure.
 type Offer struct {
 	Bootstrap []string
-	// SASL and TLS say what the brokers' listener requires, judging by Lockstep's own login. Clients use the same listener, unless their
-	// [Route] has a special port.
+	// SASL and TLS say what the brokers' listener requires, judging by Lockstep's own login. Clients use the same listener, unless another
+	// broker port is configured for them ([Route.Port]).
 	SASL, TLS bool
 
 	Brokers, Racks int
@@ -28,7 +29,7 @@ type Offer struct {
 	Users      map[string][]string // the SCRAM mechanisms of each user
 	Rights     *Rights
 	Durability *Durability
-	Groups     []Need // the sizes of the cluster's groups, as needs of the kind Members
+	Groups     []Need // the number of members of each of the cluster's groups; Kind is Members
 }
 
 // Topic is the id and the replication factor of a topic, from a cluster's Metadata response. It is used to compare the topic between the
@@ -51,9 +52,8 @@ type Rights struct {
 	ACLs          []kadm.DescribedACL
 }
 
-// Durability holds, for each of a mirror's topics on one cluster, the configs that determine how safely records are kept, such as
-// min.insync.replicas and retention.ms. It is used to warn if the destination is less safe than the source. [DurabilityKeys] lists the
-// configs.
+// Durability holds the configs that determine how safely one cluster keeps the records of a mirror's topics, such as min.insync.replicas
+// and retention.ms. It is used to warn if the destination is less safe than the source. [DurabilityKeys] lists the configs.
 type Durability struct {
 	At     time.Time
 	Topics map[string]map[string]string

@@ -18,8 +18,8 @@ const (
 	minClosesForRefusal = 3
 )
 
-// clusterResults is an index of the logins, API versions and other needs of clients that one cluster has accepted or refused, and when. It
-// is used to look up the cluster's latest response to a need. Needs are keyed by [Need.Gist].
+// clusterResults is an index of the logins, API versions and other client requests that one cluster has accepted or refused, with the
+// times. It is used to look up the cluster's latest response to each of them. The keys come from [Need.Gist].
 type clusterResults struct {
 	accepted map[Need]time.Time
 	refused  map[Need]Row // the latest refusal of each need
@@ -47,8 +47,8 @@ func resultsAt(rows []Row, side epoch.Side) clusterResults {
 		case r.Kind.isSentOnce():
 			accept(n, r.lastRequested())
 		default:
-			// The need counts as accepted while its connection is open. So a stranger's wrong password doesn't make a logged-in user count
-			// as refused.
+			// An accepted login or API version stays accepted while its connection is open. So a stranger's wrong password doesn't make a
+			// logged-in user count as refused.
 			accept(n, r.Last)
 		}
 	}
@@ -60,7 +60,7 @@ func resultsAt(rows []Row, side epoch.Side) clusterResults {
 	return a
 }
 
-// refusal returns the error in the cluster's latest response to a need, or "" if that response was not an error.
+// refusal returns the error in the cluster's latest response to the login or request n, or "" if that response was not an error.
 func (a clusterResults) refusal(n Need) string {
 	if r := a.refused[n.Gist()]; r.Last.After(a.accepted[n.Gist()]) {
 		return r.Refusal
@@ -68,18 +68,19 @@ func (a clusterResults) refusal(n Need) string {
 	return ""
 }
 
-// JudgeAfterSwitch checks the clients that moved to the destination at the time moved. It reports a refusal only if the source had accepted
-// the same need. So a stranger with a wrong password, or a client that failed on the source too, raises no alarm.
+// JudgeAfterSwitch checks the clients that have moved to the destination. moved is the time of their switch. It reports a refused login or
+// request only if the source had accepted the same one. So a stranger with a wrong password, or a client that failed on the source too,
+// raises no alarm.
 func JudgeAfterSwitch(c Input, moved time.Time) []Finding {
 	j := newJudge(c)
 	before := resultsAt(j.Seen.Rows, c.To.Other())
 	const uncreated = "no topic, because auto.create.topics.enable is false there"
-	shut := j.reportLockedOut()
+	lockedOut := j.reportLockedOut()
 	refusal := func(r Row) string {
 		n := r.Gist()
 		_, worked := before.accepted[n]
 		switch {
-		case r.Kind.isLogin() && shut[r.Login]:
+		case r.Kind.isLogin() && lockedOut[r.Login]:
 		case r.Side != c.To, r.Tried, r.Last.Before(moved), c.Now.Sub(r.Last) > refusalLife, c.Now.Sub(moved) > waves.Memory:
 		case r.Kind == Creates && j.neverCreated(r):
 			return uncreated
@@ -87,7 +88,8 @@ func JudgeAfterSwitch(c Input, moved time.Time) []Finding {
 			// A load balancer also closes connections while the brokers are down.
 		case !worked, before.refused[n].Refusal == r.Refusal && !r.Kind.isLogin():
 		case r.Last.After(j.destResults.accepted[n]) && (!r.Kind.isSentOnce() || !j.latest.replaced(r)):
-			// A replaced login is still reported, because clients with different logins can share a default client id.
+			// Report a refused login even if its client id has since used another login, because different clients can share a default
+			// client id.
 			return r.Refusal
 		}
 		return ""
@@ -138,8 +140,8 @@ func (j *judge) reportRefusedByLockstep(rows []Row) {
 	})
 }
 
-// neverCreated reports whether a client is waiting for a topic that the source would have created automatically, and that the destination
-// won't create. r says that the client has requested the metadata of the missing topic r.Name.
+// neverCreated reports whether a client is waiting in vain for a topic to be created automatically. That is the case if the source would
+// have created the topic, and the destination won't. r says that the client has requested the metadata of the missing topic r.Name.
 func (j *judge) neverCreated(r Row) bool {
 	_, exists := j.Destination.Topics[r.Name]
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// MaxRows is the maximum number of rows that a table has for each kind of need. All refusals together have one further limit of this size.
-// The limits are separate so that many topics can't displace a login.
+// MaxRows is the maximum number of rows that a table has for each [Kind], such as logins or written topics. All refusals together have one
+// further limit of this size. The limits are separate so that many topics can't displace a login.
 const MaxRows = 2000
 
 // Table collects the needs that one instance's fronts observe, for the checks before a switch. A need is something that a client relies on,
@@ -36,15 +36,15 @@ type Version struct {
 	Urgent int64 // counts the changes that must reach the other instances at once
 }
 
-// tableRow is the in-memory form of a row in the [Table] of what clients rely on. It adds a count of the open connections that rely on the
-// row, to show whether the row is still in use.
+// tableRow is the in-memory form of a row in the [Table] of what clients rely on, such as a login or an API version. It also counts the
+// open connections that rely on the row, to show whether the row is still in use.
 type tableRow struct {
 	Row
 	open    int       // the number of open connections that rely on the need
 	counted time.Time // when Times last rose
 }
 
-// ConnNeeds is the set of needs, such as a login or an API version, that one client connection relies on. The [Table] counts these needs as
+// ConnNeeds is the set of things that one client connection relies on, such as its login and its API versions. The [Table] counts them as
 // in use until the connection closes.
 type ConnNeeds map[*tableRow]struct{}
 
@@ -85,7 +85,8 @@ func (t *Table) bumpVersion(urgent bool) {
 	}
 }
 
-// Note stores that a cluster has accepted or refused a client's need. conn is the set of needs of the client's connection, and may be nil.
+// Note stores that a cluster has accepted or refused something that a client relies on, such as a login. conn collects what the client's
+// connection relies on, and may be nil.
 func (t *Table) Note(k Key, c ExampleClient, conn ConnNeeds) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,17 +95,18 @@ func (t *Table) Note(k Key, c ExampleClient, conn ConnNeeds) {
 		return
 	}
 
-	// A repeated request doesn't change the version, or the table would be written to the ledger again and again. stale means that no
-	// client has relied on the need for a minute, and that no open connection relies on it.
+	// A repeated request doesn't change the version, or the table would be written to the ledger again and again. stale means that this row
+	// has not been used for a minute, and that no open connection relies on it.
 	stale := c.At.Sub(e.Last) > time.Minute && e.open == 0
-	refusedSince := !t.refused.Before(e.lastRequested()) // Some need has been refused since the last request with this need.
+	// refusedSince means that a cluster has refused some request, of any row, since this row's last request.
+	refusedSince := !t.refused.Before(e.lastRequested())
 	switch {
 	case k.Tried:
 		t.bumpVersion(true) // A front has tested a login at the other cluster, and a check may be waiting for the result.
 	case k.Kind.isLogin() && (stale || t.lastAtOtherCluster(e)):
 		t.bumpVersion(true) // A login is in use again after a break or a switch, and the report of a switch waits for such logins.
 	case stale:
-		t.bumpVersion(false) // Without an update, the other instances would assume that the need is no longer in use.
+		t.bumpVersion(false) // Without an update, the other instances would assume that no client relies on this row any more.
 	case refusedSince || k.Refusal != "":
 		t.bumpVersion(false) // This is a refusal, or an acceptance which may show that an earlier refusal is over.
 	}
@@ -137,8 +139,8 @@ func (e *tableRow) countRefusal(refused time.Time) {
 	e.counted = refused
 }
 
-// lastAtOtherCluster reports whether the latest request with e's need went to the other cluster. The report of a switch waits for such
-// logins.
+// lastAtOtherCluster reports whether clients last used the login in e at the other cluster, and not at e's cluster. The report of a switch
+// waits until such logins reach the new cluster.
 func (t *Table) lastAtOtherCluster(e *tableRow) bool {
 	k := e.Key
 	k.Side = k.Side.Other()
@@ -146,7 +148,7 @@ func (t *Table) lastAtOtherCluster(e *tableRow) bool {
 	return other != nil && other.lastRequested().After(e.lastRequested())
 }
 
-// Release is called when a client connection closes. It stores that the connection no longer relies on its needs, and empties conn.
+// Release is called when a client connection closes. It stores that the connection no longer relies on the rows in conn, and empties conn.
 func (t *Table) Release(conn ConnNeeds, at time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -160,7 +162,7 @@ func (t *Table) Release(conn ConnNeeds, at time.Time) {
 	clear(conn)
 }
 
-// Inherit adds the needs that an instance had observed before it ended.
+// Inherit adds to the table what a terminated instance had observed of its clients.
 func (t *Table) Inherit(s Observations) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

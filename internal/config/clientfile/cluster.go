@@ -19,8 +19,8 @@ import (
 // Cluster is the result of translating a Kafka client's configuration files: Lockstep's settings for connecting to one cluster, the secrets
 // that were found in the files, and warnings for the user.
 type Cluster struct {
-	// Login has the addresses and the TLS and SASL settings. It refers to the user's existing files by absolute paths, and to the entries
-	// of Secrets by their names. [Cluster.LoginWithSecretsAt] turns those names into paths.
+	// Login has the addresses and the TLS and SASL settings. A field for a file holds either the absolute path of one of the user's files,
+	// or the name of an entry of Secrets. [Cluster.LoginWithSecretsAt] turns those names into paths.
 	Login config.Source
 	// Secrets holds, by name, the secrets that were written directly in the user's files. The caller must store each secret in a file of
 	// its own.
@@ -101,8 +101,8 @@ func Read(arguments []string) (*Cluster, error) {
 	return c, nil
 }
 
-// isFile reports whether an argument is a path rather than a list of addresses. It also returns true for what looks like the path of a
-// missing file, so that the path is not looked up as a host name.
+// isFile reports whether an argument is a path rather than a list of addresses. An argument that looks like a path counts as one even if
+// the file is missing. Otherwise it would be looked up as a host name.
 func isFile(argument string) bool {
 	named := strings.Contains(argument, "/") || slices.Contains([]string{
 		".properties", ".props", ".conf", ".config", ".cfg", ".json", ".txt",
@@ -179,7 +179,7 @@ func (c *Cluster) readAddresses(r *settingsReader, p *property) (protocol string
 
 // isHostAndPort reports whether an address consists of a host name or an IP address, and a port from 1 to 65535.
 func isHostAndPort(address string) bool {
-	host, port, _ := net.SplitHostPort(address) // after an error the port is empty
+	host, port, _ := net.SplitHostPort(address) // After an error, port is empty, so the check below fails.
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return false
 	}

@@ -22,9 +22,9 @@ type jaas struct {
 	options map[string]string
 }
 
-// These expressions split JAAS text as java.io.StreamTokenizer does in Kafka's JaasConfig and Java's ConfigFile. A character that is not
-// part of a word, a string or a comment is a token of its own. Unlike in Java, a comment may also begin with #, because its meaning is
-// obvious.
+// These expressions split JAAS text into the same tokens as java.io.StreamTokenizer does for Kafka's JaasConfig and Java's ConfigFile. A
+// character outside a word, a string or a comment is a token of its own. They also accept a comment that begins with #, which Java rejects,
+// because the meaning of such a comment is obvious.
 var (
 	jaasToken = regexp.MustCompile(`^(?:[\x00- ]+|(?://|#)[^\n\r]*|(?s:/\*.*?(?:\*/|$))|("(?:[^"\\\n\r]|\\.)*"|'(?:[^'\\\n\r]|\\.)*'|` +
 		jaasWord + `|.))`)
@@ -98,7 +98,7 @@ func jaasEntries(text string) (entries []jaas, _ error) {
 	return entries, nil
 }
 
-// isControlFlag reports whether a token is one of the four words that JAAS allows behind a login module's name.
+// isControlFlag reports whether a token is one of the four words that JAAS allows after a login module's name.
 func isControlFlag(token string) bool {
 	return slices.Contains([]string{"required", "requisite", "sufficient", "optional"}, strings.ToLower(token))
 }

@@ -37,10 +37,10 @@ func isConnectorFile(s settings) bool {
 		// Every connector has this key, for the brokers of its source.
 		return false
 	case s["connector.class"] != nil:
-		// Only a connector has a class.
+		// Only a connector has the key connector.class.
 		return true
 	case s["clusters"] == nil:
-		// The file of a dedicated MirrorMaker would have to list its clusters.
+		// The file of a dedicated MirrorMaker would have the key clusters.
 		return true
 	}
 	// The file is for a dedicated MirrorMaker only if some alias in the key clusters has a key ALIAS.bootstrap.servers.
@@ -130,7 +130,7 @@ func (f *Flow) connectorAliases(s settings, path, source, target string) (_, _ s
 	return from, to, r.err
 }
 
-// maxClusters bounds the search through all pairs of clusters.
+// maxClusters limits the number of clusters in a MirrorMaker file, because the search for a flow tries every pair of clusters.
 const maxClusters = 100
 
 // chooseAliases chooses a flow from the file of a dedicated MirrorMaker, and returns the aliases of the flow's two clusters. Exactly one
@@ -188,11 +188,11 @@ func (f *Flow) chooseAliases(s settings, source, target string) (_, _ string, _ 
 		f.BothWays = slices.Contains(others, target+"->"+source)
 	}
 	for key, p := range s {
-		owner, _, _ := strings.Cut(key, ".")
-		ours := strings.HasPrefix(key, chosen+".") || owner == source || owner == target
+		prefix, _, _ := strings.Cut(key, ".")
+		ours := strings.HasPrefix(key, chosen+".") || prefix == source || prefix == target
 		// The user gets a warning that lists each key that is not marked as used. The keys of other clusters and flows would only clutter
 		// that list, so they are marked. A key with a misspelt alias is still listed.
-		p.used = p.used || (!ours && isClusterOrFlow(owner, aliases))
+		p.used = p.used || (!ours && isClusterOrFlow(prefix, aliases))
 	}
 	return source, target, nil
 }
@@ -289,11 +289,11 @@ func (f *Flow) mirrorMakerTopics(r *settingsReader, source, target string, alias
 var javaOnly = regexp.MustCompile(`^(?:\\.|[^\\])*?(?:\[(?:\\.|[^\\\]])*(?:\[|&&)|\\v)`)
 
 // translatePatterns reads a list of Java regular expressions, and returns the expressions that have the same meaning in RE2. It adds a
-// warning for each other expression. If none of the keys is set, it returns the argument otherwise.
-func (f *Flow) translatePatterns(r *settingsReader, otherwise []string, keys ...string) (out []string) {
+// warning for each expression that it drops. If none of the keys is set, it returns fallback.
+func (f *Flow) translatePatterns(r *settingsReader, fallback []string, keys ...string) (out []string) {
 	p := r.first(keys...)
 	if p == nil {
-		return otherwise
+		return fallback
 	}
 	for _, x := range list(r.resolve(p, p.value)) {
 		if _, err := regexp.Compile(x); err != nil || javaOnly.MatchString(x) {

@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// property is one key and its value from a Kafka client's configuration file, with its position in the file and whether the translation has
-// used it. An error must not quote a value that may be a secret.
+// property is one key and its value from a Kafka client's configuration file. It also records the key's position in the file, and whether
+// the key was translated into Lockstep's settings. An error about a property must not quote a value that may be a secret.
 type property struct {
 	key, value        string
 	file              string

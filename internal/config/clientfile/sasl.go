@@ -20,7 +20,7 @@ import (
 type credentialReader struct {
 	*settingsReader
 	jaas
-	entry *property // sasl.jaas.config or the section of a JAAS file, or nil
+	entry *property // the property that holds the JAAS entry (sasl.jaas.config, or the section of a JAAS file), or nil
 }
 
 func newCredentialReader(r *settingsReader, mechanism string) *credentialReader {
@@ -47,8 +47,8 @@ func newCredentialReader(r *settingsReader, mechanism string) *credentialReader 
 	return c
 }
 
-// take returns the value of the first name that is set, as a sasl.* property or as a JAAS option. It also returns the property that
-// contains the value. All the names are marked as used.
+// take looks up the names in order, each as a sasl.* property and as a JAAS option. It returns the first value that is set, and the
+// property that contains this value. All the names are marked as used.
 func (c *credentialReader) take(names ...string) (raw string, from *property) {
 	for _, name := range slices.Backward(names) {
 		if value, ok := c.options[name]; ok {
@@ -91,8 +91,8 @@ var shellVariable = regexp.MustCompile(`^\$\{\w+\}$`)
 // file.
 func (c *Cluster) translateSecret(from *credentialReader, name string, names ...string) (file, env string) {
 	raw, p := from.take(names...)
-	// A JAAS option's environment variable can't be used directly if its value contains backslash escapes. Kafka decodes the escapes, but
-	// Lockstep would treat them as part of the secret.
+	// Lockstep can normally read the secret from the same environment variable as the client. The exception is a JAAS option whose variable
+	// contains a backslash. Kafka decodes the backslash as an escape, but Lockstep would treat it as part of the secret.
 	env = from.envName(raw)
 	if env != "" && (p != from.entry || !strings.Contains(os.Getenv(env), `\`)) {
 		return "", env
@@ -118,7 +118,7 @@ func (c *Cluster) translateSASL(r *settingsReader, protocol *property) {
 	from := newCredentialReader(r, s.Mechanism)
 	switch {
 	case strings.HasPrefix(handler, "software.amazon.msk."):
-		// Amazon MSK's handler for OAUTHBEARER performs the same IAM login, at the same port.
+		// With Amazon MSK's callback handler, OAUTHBEARER is the same IAM login as AWS_MSK_IAM, and uses the same port.
 		s.Mechanism = "AWS_MSK_IAM"
 	case s.Mechanism == "" && (strings.HasSuffix(from.module, "Krb5LoginModule") || r.settings["sasl.kerberos.principal"] != nil):
 		s.Mechanism = "GSSAPI"

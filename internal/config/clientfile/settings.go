@@ -96,8 +96,8 @@ func list(value string) (out []string) {
 
 var keyRE = regexp.MustCompile(`^[A-Za-z][\w>-]*(?:\.[\w>-]+)*$`)
 
-// name returns how a message refers to the property: by its key, or by its file and line if the key may be a piece of a secret. A piece of
-// a secret is parsed as a key when a password or a private key has several lines, and a line lacks the final backslash.
+// name returns the text by which a message refers to the property. That is the key, or the file and the line if the key may be a piece of a
+// secret. Such a key arises if a password or a private key spans several lines, and a line lacks the final backslash.
 func (p *property) name() string {
 	// A piece of a secret is parsed as a key without a value, or as a key whose value is the "=" of base64 padding. This can't happen in
 	// JSON.
@@ -110,8 +110,8 @@ func (p *property) name() string {
 	return p.place()
 }
 
-// supportedValues returns an expression for the values of a key with which Lockstep behaves as the client would. It covers the keys that
-// this package reads although Lockstep has no equivalent setting, or none for some values. For other keys, it returns nil.
+// supportedValues returns a regular expression that matches the values of a key with which Lockstep behaves as the Kafka client would. It
+// covers only the keys for which Lockstep has no equivalent setting, or can't express every value. For other keys, it returns nil.
 func supportedValues(key string) *regexp.Regexp {
 	for end, values := range map[string]string{
 		"store.type":                          `(?i)JKS|JCEKS|PKCS12|PEM`, // Lockstep detects a store's type from its content.
@@ -149,7 +149,8 @@ func (s settings) untranslatedWarning() []string {
 	if len(names) == 0 {
 		return nil
 	}
-	const most = 500 // The limit is high, because a connector's tuning alone can have 50 keys.
+	// The warning lists at most this many keys. The limit is high, because a connector's tuning alone can have 50 keys.
+	const most = 500
 	if len(names) > most {
 		names = append(names[:most], fmt.Sprintf("and %d more", len(names)-most))
 	}
@@ -168,7 +169,8 @@ func newSettingsReader(s, whole settings) *settingsReader {
 	r := &settingsReader{settings: s, providers: map[string]string{}}
 	if p := whole.find("config.providers"); p != nil {
 		for _, name := range list(p.value) {
-			// The provider's name is the default for its class, because Kafka Connect has the classes in the worker's file.
+			// If the file doesn't give the provider's class, the provider's name is used instead. A connector's file has no classes,
+			// because Kafka Connect keeps them in the worker's file.
 			r.providers[name] = name
 			if class := whole.find("config.providers." + name + ".class"); class != nil {
 				r.providers[name] = class.value
@@ -194,7 +196,8 @@ func (r *settingsReader) get(keys ...string) string {
 // variableRE matches ${provider:path:key} and ${provider:key} (KIP-297).
 var variableRE = regexp.MustCompile(`\$\{([^}:]*):(?:([^}:]*):)?([^}]*)\}`)
 
-// maxVariables limits the variables in one value, and so the number of files that Lockstep reads for that value.
+// maxVariables limits the number of config providers' variables in one value. It thereby limits the number of files that Lockstep reads for
+// that value.
 const maxVariables = 16
 
 // resolve replaces the config providers' variables in text, which is a part of p's value. As in Kafka, a variable with an unknown provider
@@ -258,7 +261,8 @@ func providerValue(class, path, key string) (string, error) {
 		"give a copy of the file with the value in it", class)
 }
 
-// envName returns the name of an environment variable if text is nothing but a reference to it.
+// envName returns the name of an environment variable if the whole text is one reference to that variable, such as ${env:NAME}. Otherwise
+// it returns "".
 func (r *settingsReader) envName(text string) string {
 	if m := variableRE.FindStringSubmatch(text); m != nil && m[0] == text && strings.HasPrefix(providerKind(r.providers[m[1]]), "env") {
 		return m[3]
@@ -266,7 +270,7 @@ func (r *settingsReader) envName(text string) string {
 	return ""
 }
 
-// path returns the value of the first key that is set as an absolute path, or "".
+// path returns the value of the first key that is set, converted to an absolute path. It returns "" if no key is set.
 func (r *settingsReader) path(keys ...string) string {
 	if p := r.first(keys...); p != nil {
 		return r.absolute(p, r.resolve(p, p.value))

@@ -39,8 +39,8 @@ func read(key, path string, mebibytes int) ([]byte, error) {
 	return b, nil
 }
 
-// RedactPath takes the error from opening a path, and removes the part of the path that doesn't exist from its text. That part may be a
-// pasted secret.
+// RedactPath rewrites the error from opening a path, so that the error quotes only the part of the path that exists. The rest of the path
+// may be a pasted secret.
 func RedactPath(path string, err error) error {
 	failed, ok := errors.AsType[*fs.PathError](err)
 	if !ok || exists(path) {

@@ -30,16 +30,18 @@ type applyFunc func(*tls.Config)
 // fileGroup is a group of TLS files that are reloaded together, such as a certificate and its key. Each group is loaded separately, so that
 // the removal of a certificate authority takes effect even if a key file is broken.
 type fileGroup struct {
-	files        []file
-	passwords    string // the path of the password file, which is needed only if the files are encrypted
-	load         func(fileContents) (applyFunc, error)
-	applyIfEmpty applyFunc // applyIfEmpty replaces apply when a file stays empty or missing. If it is nil, such a file is only an error.
+	files     []file
+	passwords string // the path of the password file, which is needed only if the files are encrypted
+	load      func(fileContents) (applyFunc, error)
+	// applyIfEmpty replaces apply when a file stays empty or missing. If applyIfEmpty is nil, such a file causes an error, and the previous
+	// content stays in use.
+	applyIfEmpty applyFunc
 
 	apply        applyFunc
-	loadedDigest [sha256.Size]byte // the digest of the files when apply was loaded from them
+	loadedDigest [sha256.Size]byte // the digest of the files' content that is in use
 	lastDigest   [sha256.Size]byte // the digest of the files at the last poll
 	stablePolls  int               // the number of consecutive polls that have found lastDigest
-	err          error             // why the files with lastDigest can't be loaded
+	err          error             // the error from loading the files' current content, or nil
 }
 
 // read returns the contents of the files, a digest that changes whenever the files change, and the first error.
@@ -56,7 +58,7 @@ func (p *fileGroup) read() (content fileContents, state [sha256.Size]byte, first
 		fmt.Fprintf(digest, "%v %d\x00%s", err, len(b), b)
 	}
 	if p.passwords != "" {
-		// The error is ignored, because the certificate's group reads the same file and reports the error.
+		// The error is ignored, because the fileGroup of the certificate reads the same password file and reports the error.
 		content[p.passwords], _ = textfile.ReadSecret("password_file", p.passwords)
 		digest.Write(content[p.passwords])
 	}
@@ -64,11 +66,11 @@ func (p *fileGroup) read() (content fileContents, state [sha256.Size]byte, first
 }
 
 func (p *fileGroup) open() error {
-	content, state, err := p.read()
+	content, digest, err := p.read()
 	if err != nil {
 		return err
 	}
-	p.loadedDigest = state
+	p.loadedDigest = digest
 	p.apply, err = p.load(content)
 	return err
 }
@@ -76,14 +78,14 @@ func (p *fileGroup) open() error {
 // poll reads the files, and loads them if they have changed. It waits until two consecutive polls find the same content, because a
 // half-written file may be valid and still lack a certificate authority. Each error is returned only once.
 func (p *fileGroup) poll() (changed bool, _ error) {
-	content, state, err := p.read()
-	if state != p.lastDigest {
-		p.lastDigest = state
+	content, digest, err := p.read()
+	if digest != p.lastDigest {
+		p.lastDigest = digest
 		p.stablePolls = 0
 	}
 	p.stablePolls++
 	switch {
-	case state == p.loadedDigest:
+	case digest == p.loadedDigest:
 		p.err = nil
 	case p.stablePolls == 2:
 		p.err = cmp.Or(err, p.checkComplete(content))
@@ -92,7 +94,8 @@ func (p *fileGroup) poll() (changed bool, _ error) {
 		}
 		return p.err == nil, p.err
 	case errors.Is(p.err, ErrOwnCertificate) && p.stablePolls > 2:
-		// This error also depends on the files of Lockstep's own certificate, so every poll tries again.
+		// ErrOwnCertificate can go away when Lockstep's own certificate changes, even if this group's files stay the same. So every poll
+		// tries again.
 		p.err = p.loadChanged(content)
 		return p.err == nil, nil
 	case p.stablePolls == emptyPolls && p.emptyOrMissing():
@@ -105,9 +108,9 @@ func (p *fileGroup) poll() (changed bool, _ error) {
 }
 
 func (p *fileGroup) loadChanged(content fileContents) error {
-	set, err := p.load(content)
+	apply, err := p.load(content)
 	if err == nil {
-		p.apply = set
+		p.apply = apply
 		p.loadedDigest = p.lastDigest
 	}
 	return err
@@ -128,9 +131,9 @@ func (p *fileGroup) emptyOrMissing() bool {
 	return p.applyIfEmpty != nil && (errors.Is(p.err, store.ErrNoEntry) || errors.Is(p.err, fs.ErrNotExist))
 }
 
-// files is a tls.Config that is built from certificate and key files, and is rebuilt when those files change. The first load must succeed.
-// If some files can't be loaded later, their previous content stays in use.
-type files struct {
+// reloadableConfig holds a tls.Config that is built from certificate and key files, and rebuilds it when those files change. The first load
+// must succeed. If some files can't be loaded later, their previous content stays in use.
+type reloadableConfig struct {
 	what   string // describes the settings in errors and logs
 	base   *tls.Config
 	groups []*fileGroup // used only by the goroutine that calls Reload
@@ -139,21 +142,21 @@ type files struct {
 	loadErr atomic.Pointer[error]
 }
 
-func newFiles(what string, base *tls.Config, groups ...*fileGroup) (*files, error) {
+func newReloadableConfig(what string, base *tls.Config, groups ...*fileGroup) (*reloadableConfig, error) {
 	for _, p := range groups {
 		err := p.open()
 		if err != nil {
 			return nil, err
 		}
 	}
-	f := &files{what: what, base: base, groups: groups}
+	f := &reloadableConfig{what: what, base: base, groups: groups}
 	f.assemble()
 	return f, nil
 }
 
-// assemble builds a new tls.Config from the loaded files, and makes it the current one. It clones f.base, which no connection has ever
-// used, so the result doesn't accept older session tickets.
-func (f *files) assemble() {
+// assemble builds a new tls.Config from the loaded files, and makes it the current one. The new tls.Config rejects all earlier session
+// tickets. That is because it is cloned from f.base, which no connection uses, and which therefore has no ticket keys.
+func (f *reloadableConfig) assemble() {
 	cfg := f.base.Clone()
 	for _, p := range f.groups {
 		p.apply(cfg)
@@ -162,27 +165,27 @@ func (f *files) assemble() {
 }
 
 // Description returns the name of the settings for logs.
-func (f *files) Description() string { return f.what }
+func (f *reloadableConfig) Description() string { return f.what }
 
-// Reload reads the files, and rebuilds the TLS settings if the files have changed and the previous call found the same new content. If
-// files can't be loaded, only one call returns the error. Only one goroutine may call Reload.
-func (f *files) Reload() (changed bool, newErrs error) {
-	var broken error
+// Reload reads the files, and rebuilds the TLS settings if the files have changed. A change takes effect only when two consecutive calls
+// find the same content. An error in the files is returned once, not by every call. Only one goroutine may call Reload.
+func (f *reloadableConfig) Reload() (changed bool, newErrs error) {
+	var loadErr error
 	for _, p := range f.groups {
 		reloaded, err := p.poll()
 		changed = changed || reloaded
 		newErrs = errors.Join(newErrs, err)
-		broken = cmp.Or(broken, p.err)
+		loadErr = cmp.Or(loadErr, p.err)
 	}
 	if changed {
 		f.assemble()
 	}
-	f.loadErr.Store(&broken)
+	f.loadErr.Store(&loadErr)
 	return changed, newErrs
 }
 
 // LoadError returns why the files could not be loaded at the last Reload, or nil.
-func (f *files) LoadError() error {
+func (f *reloadableConfig) LoadError() error {
 	err := f.loadErr.Load()
 	if err == nil || *err == nil {
 		return nil

@@ -16,7 +16,8 @@ import (
 const (
 	// certLifetime is how long an issued certificate is valid. Brokers check the validity only in the TLS handshake.
 	certLifetime = time.Hour
-	// clockSkew is how far a broker's clock may be behind.
+	// clockSkew is how far a broker's clock may be behind Lockstep's. The validity of an issued certificate begins this long before it is
+	// signed.
 	clockSkew = 5 * time.Minute
 	// maxCachedCerts limits the number of issued certificates that are cached for later connections with the same subject.
 	maxCachedCerts = 4096
@@ -40,7 +41,7 @@ type IssuerOptions struct {
 // Issuer is a certificate authority inside Lockstep. A client's TLS certificate can't pass through a proxy, so the Issuer signs a new
 // certificate with the client's subject, which Lockstep presents to the brokers. Issuer implements [Reloader].
 type Issuer struct {
-	*files
+	*reloadableConfig
 	o   IssuerOptions
 	key *ecdsa.PrivateKey // the private key of all issued certificates, which never leaves the process
 	now func() time.Time
@@ -52,7 +53,7 @@ type Issuer struct {
 // cachedCert is a cache entry for the certificate that Lockstep presents to brokers on behalf of the clients with one subject. The first
 // connection that needs the certificate signs it, outside the cache's lock.
 type cachedCert struct {
-	authority *tls.Config // the version of the authority's files that signs the certificate
+	authority *tls.Config // the certificate authority that signs the certificate, as it was loaded when the entry was created
 	renewAt   time.Time
 	get       func() (*tls.Certificate, error)
 }
@@ -64,11 +65,11 @@ func NewIssuer(what string, o IssuerOptions) (*Issuer, error) {
 		return nil, err
 	}
 	names := []file{{"ca_cert_file", o.CertFile}, {"ca_key_file", o.KeyFile}, {"tls.password_file", o.PasswordFile}}
-	f, err := newFiles(what, &tls.Config{}, &fileGroup{files: names, load: o.load})
+	f, err := newReloadableConfig(what, &tls.Config{}, &fileGroup{files: names, load: o.load})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
-	return &Issuer{files: f, o: o, key: key, now: time.Now, cache: map[string]*cachedCert{}}, nil
+	return &Issuer{reloadableConfig: f, o: o, key: key, now: time.Now, cache: map[string]*cachedCert{}}, nil
 }
 
 func (o IssuerOptions) load(content fileContents) (applyFunc, error) {
@@ -103,7 +104,8 @@ func (i *Issuer) Admit(client *x509.Certificate) error {
 	case slices.ContainsFunc(i.o.Exclude, func(n Name) bool { return n.isSubsetOf(subject) }):
 		err = ErrExcluded
 	case i.now().After(client.NotAfter):
-		// A connection can outlive its client's certificate, and a switch then needs a new certificate for the other cluster.
+		// The client's certificate may have expired since its handshake. This matters at a switch, when Lockstep issues a certificate to
+		// connect the client to the other cluster.
 		err = errors.New("its certificate has expired")
 	default:
 		return nil

@@ -17,8 +17,8 @@ type OwnNames struct {
 	files map[string]*Client // keyed by the path of the certificate's file
 }
 
-// AddUser adds the user name of a SASL login. The name is stored as a common name, because brokers usually map a certificate to its common
-// name. Such a certificate would have the same principal as the SASL user.
+// AddUser adds the user name of a SASL login. The name is stored as a certificate's common name, because brokers usually use the common
+// name as the principal. A certificate with that common name would have the SASL user's rights.
 func (o *OwnNames) AddUser(user string) {
 	if user == "" {
 		return
@@ -96,8 +96,8 @@ func (*OwnNames) Description() string { return "Lockstep's own names" }
 // LoadError implements Reloader.
 func (*OwnNames) LoadError() error { return nil }
 
-// Reload implements Reloader. It adds the subjects of renewed certificates. It reports no changes or errors, because the TLS settings of
-// the connections that use the same files report them.
+// Reload implements Reloader. It adds the subjects of renewed certificates. It never reports a change or an error. The TLS settings of
+// Lockstep's own connections load the same files, and report both.
 func (o *OwnNames) Reload() (changed bool, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

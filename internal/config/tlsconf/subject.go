@@ -10,11 +10,11 @@ import (
 	"strings"
 )
 
-// This file converts certificate subjects to canonical texts, which are compared to let a client in. Two subjects have the same text only
-// if they have the same attributes in the same order. In contrast, a [Name] is used to refuse clients, and so matches loosely. pkix.Name is
-// not suitable, because it keeps only the last of two common names.
+// This file converts certificate subjects to canonical texts. Lockstep compares these texts to decide whether to admit a client, so the
+// comparison is strict. Two subjects have the same text only if they have the same attributes in the same order. In contrast, a [Name] is
+// used to refuse clients, and so matches loosely. pkix.Name is not suitable, because it keeps only the last of two common names.
 
-// Subject returns a certificate's subject in the notation of RFC 2253, or "" if it has none that can be read.
+// Subject returns a certificate's subject in the notation of RFC 2253. It returns "" if the subject is missing or can't be decoded.
 func Subject(c *x509.Certificate) string {
 	var levels pkix.RDNSequence
 	if rest, err := asn1.Unmarshal(c.RawSubject, &levels); err != nil || len(rest) > 0 {
@@ -48,9 +48,10 @@ func ParseSubject(text string) (string, error) {
 // Principal returns the principal name that a broker without mapping rules derives from a subject. The text must be one that [ParseSubject]
 // accepts.
 //
-// In two cases, the name depends on details of the certificate that the text doesn't show. Brokers write a rare attribute as its encoded
-// bytes, and they write several attributes of one level in the certificate's order. In these cases, the name follows the text, and certain
-// is false.
+// In two cases, the broker's name depends on details of the certificate that the text doesn't show. Principal then keeps the spelling of
+// the text, and returns false for certain:
+//   - The subject has a rare attribute, which brokers write as its encoded bytes.
+//   - The subject has several attributes joined by "+", which brokers write in the certificate's order.
 func Principal(text string) (name string, certain bool) {
 	levels, _ := parseSubject(text) // After an error there are no levels, so the name is empty.
 	certain = len(levels) > 0
@@ -90,7 +91,7 @@ func formatLevels(levels [][]enteredAttribute, text func(enteredAttribute) strin
 
 func parseSubject(text string) ([][]enteredAttribute, error) {
 	var levels [][]enteredAttribute
-	for rest, goesOn := strings.TrimPrefix(strings.TrimLeft(text, " "), "User:"), false; rest != "" || levels == nil; {
+	for rest, sameLevel := strings.TrimPrefix(strings.TrimLeft(text, " "), "User:"), false; rest != "" || levels == nil; {
 		m := attributeRE.FindStringSubmatch(rest)
 		if m == nil {
 			return nil, fmt.Errorf("%q is no subject: write it as in CN=billing,O=Example", text)
@@ -112,12 +113,12 @@ func parseSubject(text string) ([][]enteredAttribute, error) {
 				return nil, fmt.Errorf("%q: %w", text, err)
 			}
 		}
-		if !goesOn {
+		if !sameLevel {
 			levels = append(levels, nil)
 		}
 		levels[len(levels)-1] = append(levels[len(levels)-1], a)
 		rest = rest[len(m[0]):]
-		goesOn = strings.HasSuffix(m[0], "+")
+		sameLevel = strings.HasSuffix(m[0], "+")
 	}
 	return levels, nil
 }
@@ -157,7 +158,8 @@ func attributeText(oid, value string) string {
 	return oid + "=#" + hex.EncodeToString(der)
 }
 
-// javaKeyword returns the keyword that a broker writes for an attribute, or "" if it writes the attribute's number.
+// javaKeyword returns the keyword, such as CN, that a broker writes for an attribute. It returns "" if the broker writes the attribute's
+// object identifier instead.
 func javaKeyword(oid string) string {
 	for _, keyword := range []string{"CN", "L", "ST", "O", "OU", "C", "STREET", "DC", "UID"} {
 		if keywords[keyword] == oid {

@@ -23,7 +23,7 @@ type Name []attribute
 // attribute is one attribute of a certificate's subject, such as the common name, with its value normalised for comparison.
 type attribute struct {
 	oid    string
-	values []string // each text that a broker may decode the value to, normalised by fold
+	values []string // the texts to which a broker may decode the value, each normalised by [fold]
 }
 
 const commonName = "2.5.4.3"
@@ -147,7 +147,8 @@ func ParseName(text string) (Name, error) {
 	return n, nil
 }
 
-// parseAttribute parses one attribute of a subject. The value is given either in quoted or in plain (RFC 2253, section 4).
+// parseAttribute parses one attribute of a subject. A value that was written in quotes is in the argument quoted, and any other value is in
+// the argument plain (RFC 2253, section 4).
 func parseAttribute(keyword, quoted, plain string) (attribute, error) {
 	oid, err := oidOf(keyword)
 	a := attribute{oid: oid}

@@ -32,7 +32,7 @@ type CommonOptions struct {
 type ClientOptions struct {
 	CommonOptions
 	ServerName         string // the host name to send and to verify; if empty, the dialled host is used
-	SkipHostNameCheck  bool   // the chain is still verified
+	SkipHostNameCheck  bool   // skips only the check of the host name; the certificate chain is still verified
 	InsecureSkipVerify bool
 	// Own is set if these options are for connections on behalf of clients. It holds the TLS settings of Lockstep's own connections to the
 	// same cluster. A certificate with the same subject as Lockstep's own is rejected.
@@ -64,7 +64,7 @@ func (c CommonOptions) base() *tls.Config {
 	return &tls.Config{
 		MinVersion:   cmp.Or(c.MinVersion, tls.VersionTLS12),
 		CipherSuites: c.CipherSuites,
-		// Small TLS records at the start of a connection help only browsers.
+		// Go begins a connection with small TLS records by default. That helps only browsers, so it is disabled.
 		DynamicRecordSizingDisabled: true,
 	}
 }
@@ -108,7 +108,7 @@ func (c CommonOptions) authorities(content fileContents) (*x509.CertPool, error)
 // Client holds the TLS settings for the connections that Lockstep opens to one cluster. The settings are loaded from files, and can be
 // reloaded when the files change.
 type Client struct {
-	*files
+	*reloadableConfig
 	o ClientOptions
 }
 
@@ -123,7 +123,7 @@ func NewClient(what string, o ClientOptions) (*Client, error) {
 	base.ServerName = o.ServerName
 	certificate := &fileGroup{files: o.certificateFiles(), load: o.loadCertificate}
 	authorities := &fileGroup{files: []file{{"ca_file", o.CAFile}}, passwords: o.PasswordFile, load: o.loadAuthorities}
-	f, err := newFiles(what, base, certificate, authorities)
+	f, err := newReloadableConfig(what, base, certificate, authorities)
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)
 	}
@@ -204,7 +204,7 @@ func leaf(cfg *tls.Config) *x509.Certificate { return cfg.Certificates[0].Leaf }
 
 // Server holds the TLS settings for the connections that one of Lockstep's listeners accepts. The settings are loaded from files, and can
 // be reloaded when the files change.
-type Server struct{ *files }
+type Server struct{ *reloadableConfig }
 
 // NewServer loads the files in the options, and returns the TLS settings for a listener.
 func NewServer(what string, o ServerOptions) (*Server, error) {
@@ -223,7 +223,7 @@ func NewServer(what string, o ServerOptions) (*Server, error) {
 		load:         o.loadAuthorities,
 		applyIfEmpty: trustNobody,
 	}
-	f, err := newFiles(what, base, certificate, authorities)
+	f, err := newReloadableConfig(what, base, certificate, authorities)
 	if err != nil {
 		return nil, fmt.Errorf("TLS of %s: %w", what, err)
 	}

@@ -12,9 +12,9 @@ import (
 	"strings"
 )
 
-// verifyBroker returns a function that verifies a broker's certificate. It replaces Go's verification, which ignores common names and can't
-// skip only the check of the host name. The function checks the server name of the handshake. If Lockstep has dialled an IP address, Go
-// provides no server name, and host is checked instead.
+// verifyBroker returns a function that verifies a broker's certificate. The function replaces Go's verification, which ignores common names
+// and has no option to check the chain without the host name. The certificate must match the server name of the handshake. If Lockstep has
+// dialled an IP address, the handshake has no server name, and the certificate must match host.
 func verifyBroker(roots *x509.CertPool, host string, skipHostCheck bool) func(tls.ConnectionState) error {
 	return func(s tls.ConnectionState) error {
 		if len(s.PeerCertificates) == 0 {
@@ -73,9 +73,9 @@ func matchesHost(name, host string) bool {
 	return ok
 }
 
-// constraintsAllow reports whether the name constraints of all certificate authorities in a chain allow a host. Go applies the constraints
-// only to the kinds of name that Go itself accepts. Without this check, an authority could evade its constraints by putting the host into
-// the common name.
+// constraintsAllow reports whether the name constraints of all certificate authorities in a chain allow a host. Go checks the constraints
+// only against the kinds of name that Go itself accepts, which excludes the common name. Without this function, an authority could evade
+// its constraints by putting the host into the common name.
 func constraintsAllow(chain []*x509.Certificate, host string) bool {
 	covers := func(domain string) bool {
 		domain = strings.ToLower(domain)

@@ -39,13 +39,13 @@ func API(s *control.Service) Routes {
 				respond(w, nil, err)
 				return
 			}
-			t, left, err := s.Topics(sel)
+			t, omitted, err := s.Topics(sel)
 			if err != nil {
 				respond(w, nil, err)
 				return
 			}
 			warnings, err := s.Warnings(sel)
-			respond(w, map[string]any{"topics": t, "left_out": left, "warnings": warnings}, err)
+			respond(w, map[string]any{"topics": t, "left_out": omitted, "warnings": warnings}, err)
 		},
 		"GET /v1/acls": func(w http.ResponseWriter, r *http.Request) {
 			a, err := s.ACLs(r.Context(), r.URL.Query().Get("mirror"))

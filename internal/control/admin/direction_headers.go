@@ -27,9 +27,9 @@ func SetDirectionHeaders(w http.ResponseWriter, direction sites.Direction) {
 	}
 }
 
-// SetTarget chooses the direction of mirroring that the client's requests are about: the direction into cluster, or else the direction in
-// which wave is currently copied. Either name may be "". After each response, the client stores the names of that response's source and
-// destination in direction.
+// SetTarget chooses the direction of mirroring that the client's requests are about. If cluster is not "", it is the direction into that
+// cluster. Otherwise, if wave is not "", it is the direction in which that wave is currently copied. After each response, the client stores
+// the names of that response's source and destination in *direction.
 func (c *Client) SetTarget(cluster, wave string, direction *sites.Direction) {
 	c.cluster = cluster
 	c.wave = wave

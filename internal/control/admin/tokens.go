@@ -79,7 +79,7 @@ func (f tokenFiles) accessOf(r *http.Request) access {
 }
 
 func (f tokenFiles) guard(h http.Handler) http.Handler {
-	sites := http.NewCrossOriginProtection()
+	crossOrigin := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		writes := r.Method != http.MethodGet && r.Method != http.MethodHead
 		may := f.accessOf(r)
@@ -92,7 +92,7 @@ func (f tokenFiles) guard(h http.Handler) http.Handler {
 			http.Error(w, "a bearer token is needed (admin.token_file)", http.StatusUnauthorized)
 		case writes && !may.write:
 			forbid(w, "this token may only look", "use the token of admin.token_file")
-		case sites.Check(r) != nil:
+		case crossOrigin.Check(r) != nil:
 			forbid(w, "the request comes from another site's page", "use Lockstep's own page or the command line")
 		case f.writeFile == "" && writes && fromForeignPage(r):
 			// No token is configured, so a page in the operator's browser could change things. A web site can point its own DNS name
@@ -114,8 +114,8 @@ func fromForeignPage(r *http.Request) bool {
 	return r.Header.Get("Origin") != "" && !isLocalhostOrIP(r.Host)
 }
 
-// isPrivateHost reports whether host can't be the name of a site on the internet. Such hosts are IP addresses, and the names under which a
-// sidecar or a tunnel forwards requests to the loopback address.
+// isPrivateHost reports whether host is certainly not the name of a public web site. That is true of IP addresses, and of local names such
+// as those that a sidecar or a tunnel uses to reach the loopback address.
 func isPrivateHost(host string) bool {
 	name := strings.TrimSuffix(strings.ToLower((&url.URL{Host: host}).Hostname()), ".")
 	dot := strings.LastIndexByte(name, '.')

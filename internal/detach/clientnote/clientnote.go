@@ -19,7 +19,7 @@ import (
 var note = ledger.Declare[Census]("clients", ledger.PerInstance, "fa9c864").Loose()
 
 const (
-	// IdlePeriod is how long no client must have been connected before Lockstep can be switched off. Even idle clients request metadata
+	// IdlePeriod is how long Lockstep must have been without clients before it can be switched off. Even idle clients request metadata
 	// every five minutes.
 	IdlePeriod = 10 * time.Minute
 	// MaxListed limits the length of each list in an instance's note. A limit is needed because clients choose their own ids.
@@ -37,8 +37,8 @@ type Client struct {
 	Host string `json:"host"`
 }
 
-// Straggler identifies a client that can't move to the brokers yet after a detach. The client still reads a part of a partition in which
-// the brokers have different offsets than Lockstep shows.
+// Straggler identifies a client that can't move to the brokers yet after a detach. The client is still reading older records, which have
+// different offsets at the brokers than through Lockstep.
 type Straggler struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`

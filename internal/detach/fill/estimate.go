@@ -94,7 +94,7 @@ func fetch(ctx context.Context, source *kgo.Client, topic string, partition int3
 type FirstBatch struct {
 	Base        int64 // the batch's base offset; it may be below the requested offset, because batches are mirrored whole
 	NoTimestamp bool
-	// Definite means that the batch exists, and has records that belong to no transaction and so can't be aborted.
+	// Definite means that the batch exists and has records, and that these can't be aborted because they are not transactional.
 	Definite bool
 }
 
@@ -102,8 +102,8 @@ type FirstBatch struct {
 func FirstBatchAt(ctx context.Context, source *kgo.Client, topic string, partition int32, offset int64) (FirstBatch, error) {
 	records, err := fetch(ctx, source, topic, partition, offset, 1)
 	if b, _, none := protocol.NextBatch(records); none == nil {
-		sure := b.NumRecords() > 0 && !b.IsTransactional() && !b.IsControl()
-		return FirstBatch{Base: min(offset, b.BaseOffset()), NoTimestamp: b.MaxTimestamp() < 0, Definite: sure}, nil
+		definite := b.NumRecords() > 0 && !b.IsTransactional() && !b.IsControl()
+		return FirstBatch{Base: min(offset, b.BaseOffset()), NoTimestamp: b.MaxTimestamp() < 0, Definite: definite}, nil
 	}
 	return FirstBatch{Base: offset}, err
 }
@@ -111,11 +111,11 @@ func FirstBatchAt(ctx context.Context, source *kgo.Client, topic string, partiti
 // MaxConcurrent is how many partitions an instance fills at a time for one mirror. Each fill keeps one thread of a broker busy.
 const MaxConcurrent = 4
 
-// LongFillOffsets is the number of offsets from which a fill counts as long, because it takes minutes. Up to [MaxConcurrent] long fills and
-// as many short fills may be unfinished at a time, so that a new topic doesn't wait for hours.
+// LongFillOffsets is the number of offsets from which a fill counts as long, because it takes minutes. Long and short fills each have their
+// own limit of [MaxConcurrent] unfinished fills. So a new topic doesn't wait for hours behind long fills.
 const LongFillOffsets = 1_000_000_000
 
-// usualRate is how many offsets a second one partition's fill advances on an idle Kafka 4.3 broker.
+// usualRate is the speed of one partition's fill on an idle Kafka 4.3 broker, in offsets a second.
 const usualRate = 9e6
 
 // Bytes estimates how many bytes each replica stores for a fill of the given number of offsets.
@@ -124,7 +124,8 @@ func Bytes(offsets int64) int64 { return int64(float64(offsets) * 0.85) }
 // Speed is the rate at which a cluster's brokers can fill several partitions concurrently. It is used to estimate the time and the disk
 // space that fills need.
 type Speed struct {
-	Rate    float64 // offsets a second, summed over all partitions
+	Rate float64 // offsets a second, summed over all partitions
+	// Streams is the number of partitions that are filled concurrently.
 	Streams int
 }
 

@@ -1,5 +1,5 @@
 // Package fill advances an empty partition to a chosen offset. Kafka has no API to set a partition's offset. So the package writes batches
-// of empty records, called filler, and deletes them again at once. estimate.go computes how far to fill, and what that costs. trial.go
+// of empty records, called filler, and deletes them again at once. estimate.go computes how far to fill, and what that costs. probe.go
 // tests whether a cluster allows a fill, and measures its speed. replace.go decides whether a log that has records may be deleted and
 // filled again.
 //
@@ -65,8 +65,8 @@ type Partition struct {
 	// NoTimestamp means that the records that will be mirrored have no timestamp. The filler then has none either, because retention would
 	// apply the filler's timestamp to those records.
 	NoTimestamp bool
-	// RollSegment means that no record may follow the filler for a long time. DeleteRecords never frees a log's last segment. So the last
-	// filler record then gets a timestamp that makes the broker begin a new segment.
+	// RollSegment is set if the partition might get no records for a long time after the fill. The fill's last record then gets a timestamp
+	// that makes the broker begin a new segment. That frees disk space, because DeleteRecords never frees a log's last segment.
 	RollSegment bool
 }
 
@@ -76,7 +76,7 @@ type leader struct {
 	kmsg.Requestor
 	logread.Target
 	start, end   int64
-	endCheckedAt time.Time // when the request was sent whose response gave end
+	endCheckedAt time.Time // the time of the request that returned end
 }
 
 // stale reports whether l.end is so old that another instance may have written to the partition since. It checks the wall clock too,
@@ -196,8 +196,8 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 			break
 		}
 	}
-	// Wait for the followers only at the end of the fill. They learn of a deletion only with their next fetch, which would slow every call
-	// down.
+	// Wait for the followers only at the end of the fill. They apply a deletion only with their next fetch, so waiting every time would
+	// slow the fill down.
 	var wait time.Duration
 	if l.end == target {
 		wait = followerWait
@@ -209,9 +209,11 @@ func (p Partition) Advance(ctx context.Context, target int64, within time.Durati
 	return p.Clear(ctx)
 }
 
-// nextBatch returns the number of records and the timestamp for the next filler batch. The timestamp is 0 where possible, for two reasons.
-// Deleted records with a later timestamp would hide other records from look-ups by time, until their segment is deleted. And after the
-// timestamp 0, the first mirrored batch begins a new segment, so the brokers can free the filler's disk space.
+// nextBatch returns the number of records and the timestamp for the next filler batch.
+//
+// The timestamp is 0 where possible, for two reasons. First, a look-up by time could miss real records while a segment has deleted filler
+// with a later timestamp. Second, the step from timestamp 0 to the first mirrored batch makes the broker begin a new segment. The broker
+// can then free the filler's disk space.
 func (p Partition) nextBatch(remaining, most int64) (n, timestamp int64) {
 	switch {
 	case p.NoTimestamp:

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// NotReplaceableError is a permanent reason why Lockstep doesn't delete, fill and mirror a partition's copy again by itself. An operator
-// must then decide about the copy.
+// NotReplaceableError is the reason why Lockstep won't replace a partition's copy automatically. To replace a copy is to delete its
+// records, fill the partition further, and mirror the records again. The reason is permanent, so an operator must decide about the copy.
 type NotReplaceableError string
 
 func (e NotReplaceableError) Error() string { return string(e) }
@@ -101,9 +101,9 @@ func (l leader) measure(ctx context.Context, c Copy) (size, timeRange int64, _ e
 	return size, newest - oldest, err
 }
 
-// fitsOneSegment reports whether the old copy, the given number of filler records and the new copy fit into one segment. A broker looks a
-// timestamp up only in the first segment that has ever had a later timestamp. So the old copy's deleted records would hide the new copy's
-// records in the next segment.
+// fitsOneSegment reports whether the old copy, the given number of filler records and the new copy fit into one segment. To find a
+// timestamp, a broker searches only the first segment that has ever had a later timestamp, even in deleted records. So the search would
+// miss any records of the new copy that lie in the next segment.
 func fitsOneSegment(c ask.Configs, size, timeRange, offsets int64) bool {
 	filler := Bytes(offsets)
 	if codec := c.Values["compression.type"]; codec != "producer" && codec != "zstd" {

@@ -68,22 +68,22 @@ func Undeletable(ctx context.Context, broker kmsg.Requestor, topics []string) (d
 	return denied, nil
 }
 
-// Measure measures the fill speed, by filling the first partitions of a new topic concurrently. It fills for the given number of turns,
-// each of the duration turn. The first turn is not measured, because the broker's JVM is still compiling the code then.
-func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, turn time.Duration, turns int) (Speed, error) {
+// Measure measures the fill speed, by filling the first partitions of a new topic concurrently for the given number of periods. The first
+// period is not measured, because the broker's JVM is still compiling its code then.
+func Measure(ctx context.Context, cl *kgo.Client, topic string, partitions int, period time.Duration, periods int) (Speed, error) {
 	rates := make([]float64, partitions)
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range rates {
 		g.Go(func() error {
 			p := Partition{Client: cl, Topic: topic, Partition: int32(i)}
-			from, err := p.Advance(ctx, math.MaxInt64, turn)
+			from, err := p.Advance(ctx, math.MaxInt64, period)
 			for kerr.IsRetriable(err) && backoff.Sleep(ctx, 100*time.Millisecond) { // the brokers may not have the new topic yet
-				from, err = p.Advance(ctx, math.MaxInt64, turn)
+				from, err = p.Advance(ctx, math.MaxInt64, period)
 			}
 			began := time.Now()
 			end := from
-			for n := 1; n < turns && err == nil; n++ {
-				end, err = p.Advance(ctx, math.MaxInt64, turn)
+			for n := 1; n < periods && err == nil; n++ {
+				end, err = p.Advance(ctx, math.MaxInt64, period)
 			}
 			rates[i] = float64(end-from) / time.Since(began).Seconds()
 			return err

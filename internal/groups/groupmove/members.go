@@ -72,23 +72,23 @@ func ContainsGroup(groups []Group, name string) bool {
 	return found
 }
 
-// ActiveReaders returns the selected groups that have members and read a selected topic, sorted by name. If it returns an error, it also
-// returns the groups that it could find.
+// ActiveReaders returns the selected groups that have members and read a selected topic, sorted by name. After an error, the result still
+// contains the groups that could be found.
 func ActiveReaders(ctx context.Context, cl *kgo.Client, group, topic func(string) bool) ([]Group, error) {
 	return activeGroupsWhere(ctx, cl, group, func(g Group) bool { return slices.ContainsFunc(g.topics, topic) })
 }
 
-func activeGroupsWhere(ctx context.Context, cl *kgo.Client, group func(string) bool, counts func(Group) bool) ([]Group, error) {
+func activeGroupsWhere(ctx context.Context, cl *kgo.Client, group func(string) bool, keep func(Group) bool) ([]Group, error) {
 	found, err := ActiveGroups(ctx, cl, group)
 	if i := slices.IndexFunc(found, Group.Denied); i >= 0 {
 		err = cmp.Or(err, groupError(found[i].Name, found[i].err))
 	}
 	err = cmp.Or(err, topicsFromOffsets(ctx, kadm.NewClient(cl), found))
-	return slices.DeleteFunc(found, func(g Group) bool { return g.Denied() || !counts(g) }), err
+	return slices.DeleteFunc(found, func(g Group) bool { return g.Denied() || !keep(g) }), err
 }
 
-// ActiveGroups returns the selected groups that have members, sorted by name, whatever topics they read. The result includes the groups
-// that can't be described because they read a topic which the user may not describe.
+// ActiveGroups returns the selected groups that have members, sorted by name, whatever topics they read. A group is included even if the
+// broker refuses to describe it because Lockstep's user lacks the right Describe on one of its topics.
 func ActiveGroups(ctx context.Context, cl *kgo.Client, group func(string) bool) ([]Group, error) {
 	listed, failed := kadm.NewClient(cl).ListGroups(ctx)
 	names := map[Kind][]string{}
@@ -147,8 +147,8 @@ func topicsFromOffsets(ctx context.Context, adm *kadm.Client, groups []Group) (e
 	return err
 }
 
-// LackOffsets reports which groups are assigned a partition of a selected topic for which they have no committed offset. If it returns an
-// error, the result also includes the groups that may lack an offset.
+// LackOffsets reports which groups lack a committed offset for one of their assigned partitions. Only the selected topics count. After an
+// error, the result also includes the groups that might lack an offset.
 func LackOffsets(ctx context.Context, cl *kgo.Client, groups []Group, topic func(string) bool) (lacking map[string]bool, err error) {
 	lacking = map[string]bool{}
 	groups = slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(g.owned) == 0 && !g.topicsHidden })

@@ -49,9 +49,9 @@ func Committed(ctx context.Context, cl *kgo.Client, group, topic func(string) bo
 	return out, nil
 }
 
-// Failback holds the parameters for copying consumer groups' offsets back to the cluster that the groups used before a failover: the two
-// clusters, and the selection of groups and topics. Both clusters must have the same records at the offsets that they share. The groups
-// must have no members on the cluster to which they return.
+// Failback holds the parameters for copying consumer groups' offsets back to the cluster that the groups used before a failover. From is
+// the cluster that the groups leave, and To is the cluster to which they return. Where both clusters have an offset, they must have the
+// same record at that offset. The groups must have no members in To.
 type Failback struct {
 	From, To     *kgo.Client
 	Group, Topic func(string) bool
@@ -66,56 +66,57 @@ type Failback struct {
 // group's commit is refused, the other groups are still copied.
 //
 // If a group's offset in To is unchanged since the failover, CopyBack applies any change that has happened in From, even a rewind or a
-// deletion. All other offsets only move forward. The reason is that a group with a changed, higher offset in To has gone on reading in To,
-// so its offset in From is only an old copy.
-func CopyBack(ctx context.Context, w Failback) (Offsets, error) {
-	ours, theirs, err := w.readBoth(ctx, Committed)
+// deletion. All other offsets only move forward. If the offset in To has changed and is higher, the group has gone on reading in To. Its
+// offset in From is then only an old copy.
+func CopyBack(ctx context.Context, f Failback) (Offsets, error) {
+	fromOffsets, toOffsets, err := f.readBoth(ctx, Committed)
 	if err != nil {
 		return nil, err
 	}
-	gone := w.plan(ours, theirs)
-	err = clampAndCommit(ctx, w.To, ours, commitOffsets)
-	err = errors.Join(err, deleteAll(ctx, w.From, w.To, gone, commitOffsets))
-	starts, failed := copySharesBack(ctx, w)
-	maps.Copy(ours, starts)
-	return ours, errors.Join(err, failed)
+	gone := f.plan(fromOffsets, toOffsets)
+	err = clampAndCommit(ctx, f.To, fromOffsets, commitOffsets)
+	err = errors.Join(err, deleteAll(ctx, f.From, f.To, gone, commitOffsets))
+	starts, failed := copySharesBack(ctx, f)
+	maps.Copy(fromOffsets, starts)
+	return fromOffsets, errors.Join(err, failed)
 }
 
-func (w Failback) readBoth(
+func (f Failback) readBoth(
 	ctx context.Context,
 	of func(context.Context, *kgo.Client, func(string) bool, func(string) bool) (Offsets, error),
-) (ours, theirs Offsets, _ error) {
+) (fromOffsets, toOffsets Offsets, _ error) {
 	var read errgroup.Group
 	read.Go(func() (err error) {
-		ours, err = of(ctx, w.From, w.Group, w.Topic)
+		fromOffsets, err = of(ctx, f.From, f.Group, f.Topic)
 		return err
 	})
 	read.Go(func() (err error) {
-		theirs, err = of(ctx, w.To, w.Group, w.Topic)
+		toOffsets, err = of(ctx, f.To, f.Group, f.Topic)
 		return err
 	})
 	err := read.Wait()
-	return ours, theirs, err
+	return fromOffsets, toOffsets, err
 }
 
-// plan reduces ours to the offsets that must be committed, and returns the offsets that must be deleted. ours holds the offsets in From,
-// the cluster that the groups leave. theirs holds the offsets in To, the cluster to which they return. An offset in To is untouched if it
-// has not changed since the failover.
-func (w Failback) plan(ours, theirs Offsets) map[string]kadm.TopicsSet {
-	untouched := func(name string, o kadm.Offset) bool { return o.At == w.AtFailover(name, o.Topic, o.Partition) }
-	gone := theirs.notIn(ours, func(name string, o kadm.Offset) bool { return o.At >= 0 && untouched(name, o) })
-	for name, offsets := range ours {
+// plan reduces fromOffsets to the offsets that must be committed in To, and returns the offsets that must be deleted in To. From is the
+// cluster that the groups leave, and To is the cluster to which they return. An offset in To is untouched if it has not changed since the
+// failover.
+func (f Failback) plan(fromOffsets, toOffsets Offsets) map[string]kadm.TopicsSet {
+	untouched := func(name string, o kadm.Offset) bool { return o.At == f.AtFailover(name, o.Topic, o.Partition) }
+	gone := toOffsets.notIn(fromOffsets, func(name string, o kadm.Offset) bool { return o.At >= 0 && untouched(name, o) })
+	for name, offsets := range fromOffsets {
 		offsets.KeepFunc(func(o kadm.Offset) bool {
-			there, ok := theirs[name].Lookup(o.Topic, o.Partition)
+			inTo, ok := toOffsets[name].Lookup(o.Topic, o.Partition)
 			switch {
-			case !ok || there.At < 0:
+			case !ok || inTo.At < 0:
 				return true // The offset is committed, because To has none.
-			case there.At < o.At:
+			case inTo.At < o.At:
 				return true // The offset is committed, because the group has read further in From.
 			}
-			// If To has a higher offset that is untouched, the group was set back in From, and To must follow. If that offset has
-			// changed since the failover, the group has gone on reading in To, and would read records twice.
-			return there.At > o.At && untouched(name, there)
+			// If To has a higher offset that is unchanged since the failover, the group was rewound in From, and must be rewound in To as
+			// well. But if the offset in To has changed, the group has gone on reading in To. A rewind would then make the group read
+			// records twice.
+			return inTo.At > o.At && untouched(name, inTo)
 		})
 	}
 	return gone
@@ -179,9 +180,11 @@ func commitGroups(ctx context.Context, cl *kgo.Client, groups Offsets, commit co
 	return all.Wait()
 }
 
-// deleteAll deletes the offsets in gone from the cluster to, because the cluster from no longer lists them. It first checks that from still
-// has each topic. A cluster also lists no offsets for a topic that was deleted or that the user may not describe, and such offsets must
-// stay.
+// deleteAll deletes offsets on the destination cluster (to) that the source cluster (from) no longer lists. gone holds those offsets'
+// partitions by group.
+//
+// A cluster also lists no offsets for a topic that was deleted, or that the user may not describe. The offsets of such a topic must stay,
+// so deleteAll first checks that the source still has each topic.
 func deleteAll(ctx context.Context, from, to *kgo.Client, gone map[string]kadm.TopicsSet, commit commitFunc) error {
 	adm := kadm.NewClient(from)
 	var all errgroup.Group

@@ -32,27 +32,28 @@ type SeatCommitter interface {
 	Commit(ctx context.Context, group string, offsets kadm.Offsets) error
 }
 
-func (p Snapshot) commit(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
-	if p.Seats != nil && p.Seats.Has(group) {
-		return p.Seats.Commit(ctx, group, offsets)
+func (s Snapshot) commit(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
+	if s.Seats != nil && s.Seats.Has(group) {
+		return s.Seats.Commit(ctx, group, offsets)
 	}
 	return commitOffsets(ctx, adm, group, offsets)
 }
 
-// ReadSnapshot reads the selected groups' offsets of the selected topics on the cluster from, for a move to the cluster to. If it returns
-// an error, it also returns the offsets that it could read.
+// ReadSnapshot reads the selected groups' offsets of the selected topics. from is the cluster that the groups leave, and to is the cluster
+// that they move to. After an error, the result still contains the offsets that could be read.
 func ReadSnapshot(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Snapshot, error) {
 	ours, theirs, err := Failback{From: from, To: to, Group: group, Topic: topic}.readBoth(ctx, Committed)
-	p := Snapshot{committed: ours, stale: theirs.notIn(ours, func(string, kadm.Offset) bool { return err == nil })}
+	s := Snapshot{committed: ours, stale: theirs.notIn(ours, func(string, kadm.Offset) bool { return err == nil })}
 	starts, failed := readStartsToMove(ctx, from, to, group, topic)
-	p.starts = starts
-	return p, errors.Join(err, failed)
+	s.starts = starts
+	return s, errors.Join(err, failed)
 }
 
-// DeleteStale deletes the selected groups' offsets on the cluster to, if the cluster from no longer has those offsets.
-func (p Snapshot) DeleteStale(ctx context.Context, from, to *kgo.Client, group func(string) bool) error {
-	maps.DeleteFunc(p.stale, func(name string, _ kadm.TopicsSet) bool { return !group(name) })
-	return deleteAll(ctx, from, to, p.stale, p.commit)
+// DeleteStale deletes the selected groups' offsets that exist only on the cluster to which the groups move (to). The cluster that they
+// leave (from) no longer has those offsets.
+func (s Snapshot) DeleteStale(ctx context.Context, from, to *kgo.Client, group func(string) bool) error {
+	maps.DeleteFunc(s.stale, func(name string, _ kadm.TopicsSet) bool { return !group(name) })
+	return deleteAll(ctx, from, to, s.stale, s.commit)
 }
 
 // AnyTopic returns, for each of the given groups, one selected topic in which the group has an offset. The groups may be of any type.
@@ -70,9 +71,9 @@ func AnyTopic(ctx context.Context, cl *kgo.Client, groups []string, topic func(s
 	return found, nil
 }
 
-// readStartsToMove returns the start offsets that share groups should get on the cluster to. A group gets a partition's end offset if it
-// has consumed the whole partition, or if it has no start offset and would begin at the end. The end offsets are read before the groups'
-// state, because a later end would make a group skip the records that were written in between.
+// readStartsToMove returns the start offsets that share groups should get on the cluster to which they move. A group gets a partition's end
+// offset if it has consumed the whole partition, or if it has no start offset and would begin at the end. The end offsets are read before
+// the groups' state, because a later end would make a group skip the records that were written in between.
 func readStartsToMove(ctx context.Context, from, to *kgo.Client, group, topic func(string) bool) (Offsets, error) {
 	starts, err := listShareStarts(ctx, from, group, topic)
 	if len(starts) == 0 {
@@ -109,26 +110,27 @@ func readStartsToMove(ctx context.Context, from, to *kgo.Client, group, topic fu
 	return ours, nil
 }
 
-// All returns the snapshot's offsets by group. The result shares each group's offsets with p, so changing them changes p.
-func (p Snapshot) All() Offsets {
+// All returns the snapshot's offsets by group. Each group's offsets are not copied, so changing them changes the snapshot.
+func (s Snapshot) All() Offsets {
 	all := Offsets{}
-	maps.Copy(all, p.committed)
-	maps.Copy(all, p.starts)
+	maps.Copy(all, s.committed)
+	maps.Copy(all, s.starts)
 	return all
 }
 
 // Commit commits the snapshot's offsets directly at the brokers of the cluster that holds the mirrored copies. The groups must have no
 // members on that cluster other than seats.
-func (p Snapshot) Commit(ctx context.Context, cl *kgo.Client, logs LogLookup) error {
-	starts, err := p.starts.translated(ctx, cl, logs, translate.Partition.ToBrokers)
-	return errors.Join(commitGroups(ctx, cl, p.committed, p.commit), err, commitGroups(ctx, cl, starts, commitStarts))
+func (s Snapshot) Commit(ctx context.Context, cl *kgo.Client, logs LogLookup) error {
+	starts, err := s.starts.translated(ctx, cl, logs, translate.Partition.ToBrokers)
+	return errors.Join(commitGroups(ctx, cl, s.committed, s.commit), err, commitGroups(ctx, cl, starts, commitStarts))
 }
 
-// CommitBack commits a snapshot in the opposite direction to Commit. The snapshot must have been read directly at the brokers of from, the
-// cluster that holds the mirrored copies. CommitBack lowers offsets that lie beyond the log ends of the cluster to.
-func (p Snapshot) CommitBack(ctx context.Context, from, to *kgo.Client, logs LogLookup) error {
-	starts, err := p.starts.translated(ctx, from, logs, translate.Partition.FromBrokers)
-	return errors.Join(clampAndCommit(ctx, to, p.committed, p.commit), err, clampAndCommit(ctx, to, starts, commitStarts))
+// CommitBack commits a snapshot in the opposite direction to Commit. from is the cluster that holds the mirrored copies, and the snapshot
+// must have been read directly at its brokers. to is the cluster that gets the offsets. An offset beyond the end of that cluster's log is
+// lowered to the end.
+func (s Snapshot) CommitBack(ctx context.Context, from, to *kgo.Client, logs LogLookup) error {
+	starts, err := s.starts.translated(ctx, from, logs, translate.Partition.FromBrokers)
+	return errors.Join(clampAndCommit(ctx, to, s.committed, s.commit), err, clampAndCommit(ctx, to, starts, commitStarts))
 }
 
 // commitFunc is a function that commits the offsets of one Kafka group. It lets the same code write consumer groups' offsets and share

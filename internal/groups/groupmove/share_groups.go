@@ -83,8 +83,8 @@ func (o Offsets) Translate(ctx context.Context, cl *kgo.Client, logs LogLookup) 
 	return err
 }
 
-// translated returns a copy of o in which the function by has converted the start offsets of mirrored partitions. A start offset that can't
-// be converted is missing from the copy.
+// translated returns a copy of o in which the start offsets of mirrored partitions are converted. The parameter by is the conversion
+// function. A start offset that can't be converted is missing from the result.
 func (o Offsets) translated(
 	ctx context.Context,
 	cl *kgo.Client,
@@ -130,10 +130,10 @@ func listShareStarts(ctx context.Context, cl *kgo.Client, group, topic func(stri
 }
 
 // copySharesBack does the part of [CopyBack] that concerns share groups.
-func copySharesBack(ctx context.Context, w Failback) (Offsets, error) {
-	ours, theirs, err := w.readBoth(ctx, listShareStarts)
+func copySharesBack(ctx context.Context, f Failback) (Offsets, error) {
+	ours, theirs, err := f.readBoth(ctx, listShareStarts)
 	if err == nil {
-		err = ours.Translate(ctx, w.From, w.Logs)
+		err = ours.Translate(ctx, f.From, f.Logs)
 	}
 	if err != nil {
 		return nil, err
@@ -146,20 +146,20 @@ func copySharesBack(ctx context.Context, w Failback) (Offsets, error) {
 			}
 		})
 	}
-	gone := w.plan(ours, theirs)
+	gone := f.plan(ours, theirs)
 	for name, starts := range ours {
-		beginAtEnd(ctx, w.From, name, starts, theirs[name])
+		beginAtEnd(ctx, f.From, name, starts, theirs[name])
 	}
-	err = clampAndCommit(ctx, w.To, ours, commitStarts)
+	err = clampAndCommit(ctx, f.To, ours, commitStarts)
 	for name, partitions := range gone {
-		err = cmp.Or(err, groupError(name, deleteShares(ctx, w, name, partitions.Topics())))
+		err = cmp.Or(err, groupError(name, deleteShares(ctx, f, name, partitions.Topics())))
 	}
 	return ours, err
 }
 
-// beginAtEnd sets a share group's start offset to the log's end in each partition where neither cluster has a start offset, provided that
-// the group is configured to begin at the end. Without a start offset, the group would skip the records that are written before its first
-// fetch.
+// beginAtEnd handles a share group that is configured to begin at the log's end. In each partition where neither cluster has a start offset
+// for the group, beginAtEnd sets the start offset to the log's end. Without a start offset, the group would skip the records that are
+// written before its first fetch.
 //
 // starts holds the start offsets on the cluster that the group leaves, and other holds those on the cluster that it moves to. A negative
 // offset means that the group has no start offset.
@@ -172,7 +172,8 @@ func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, other
 			return // The group has a start offset on one of the clusters, and the log's end would skip its unread records.
 		}
 		if !configRead {
-			// After an error, no start offset is set, so the other cluster's config decides.
+			// After an error, no start offset is set. The config on the cluster to which the group moves then decides where the group
+			// begins.
 			atEnd, _ = sharereset.AtEnd(ctx, cl, group)
 		}
 		configRead = true
@@ -186,13 +187,13 @@ func beginAtEnd(ctx context.Context, cl *kgo.Client, group string, starts, other
 
 // deleteShares deletes a share group's start offsets of some topics in To. It deletes them only if From confirms that the topic exists and
 // that the group has no start offset in the topic.
-func deleteShares(ctx context.Context, w Failback, group string, topics []string) error {
-	topics, err := existingTopics(ctx, w.From, topics)
-	left, failed := ShareStarts(ctx, w.From, []string{group}, func(string) bool { return true })
+func deleteShares(ctx context.Context, f Failback, group string, topics []string) error {
+	topics, err := existingTopics(ctx, f.From, topics)
+	left, failed := ShareStarts(ctx, f.From, []string{group}, func(string) bool { return true })
 	topics = slices.DeleteFunc(topics, func(t string) bool { return len(left[group][t]) > 0 })
 	err = cmp.Or(err, failed[group])
 	if err != nil || len(topics) == 0 {
 		return err
 	}
-	return groupdelete.ShareOffsets(ctx, w.To, group, topics, len(left) == 0)
+	return groupdelete.ShareOffsets(ctx, f.To, group, topics, len(left) == 0)
 }

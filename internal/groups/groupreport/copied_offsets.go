@@ -11,12 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// CopiesNote holds which groups' offsets are copies.
+// CopiesNote holds which groups' offsets are copies. An offset is a copy if Lockstep has copied it from the source, as opposed to a client
+// having committed it.
 var CopiesNote = ledger.Declare[Copies]("groups-copies", ledger.PerPartition, "e4328f6")
 
-// Copies is the ledger note that lists the groups whose committed offset of one partition was copied from the source by Lockstep. Brokers
-// don't store who committed an offset. So an instance that takes the partition over needs this note to know which offsets it may lower or
-// delete.
+// Copies is a note in the ledger about one partition. It lists the groups whose committed offsets Lockstep has copied from the source,
+// because brokers don't store who committed an offset. An instance that takes the partition over may lower or delete only the listed
+// groups' offsets.
 type Copies struct {
 	Names Names `json:"names,omitempty"` // sorted
 	// Failover and At are set when the partition fails over. Failover identifies that failover. At holds, for each name, the offset that

@@ -39,7 +39,8 @@ type Report struct {
 	// respond for all groups. ReadUntil is zero if the instance that wrote the report has never read all groups.
 	AllRead   bool      `json:"asked,omitempty"`
 	ReadUntil time.Time `json:"heard,omitzero"`
-	// Waiting reports whether blocked offsets may still be written, because the partitions that they wait for are still catching up.
+	// Waiting reports whether offsets that are held back may still be written. Such offsets wait for other partitions' copies, which are
+	// still catching up with the source.
 	Waiting bool `json:"waiting,omitempty"`
 	// Names and Warnings cover all of the topic's partitions that were synced together. They are set in the report of only one of those
 	// partitions.
@@ -82,8 +83,8 @@ type Commit struct {
 	Metadata *string `json:"m,omitempty"`
 }
 
-// FailoverID identifies one failover of a partition by the position at which clients' writes begin after that failover. It holds the
-// position both as clients see it and as the broker counts it. Ledger notes use it to say which failover they describe.
+// FailoverID identifies one failover of a partition, so that a note in the ledger can say which failover it describes. The id is the offset
+// at which clients' writes begin after the failover. V is that offset as clients see it, and P as the broker counts it.
 type FailoverID struct {
 	V int64 `json:"v"`
 	P int64 `json:"p"`
@@ -95,7 +96,8 @@ func FailoverOf(l *epoch.Log) *FailoverID { return &FailoverID{V: l.Open().VStar
 // Describes reports whether r is about a failover of the log l, and nothing has been mirrored into l since that failover.
 func (r *Report) Describes(l *epoch.Log) bool { return r != nil && r.Failover.opened(l) }
 
-// OfLastFailover reports whether r is about the very failover that began the newest range (span) of the log l. r may be nil.
+// OfLastFailover reports whether r is about the most recent failover of the log l. The log's newest range of offsets (span) must have begun
+// with that failover. r may be nil.
 func (r *Report) OfLastFailover(l *epoch.Log) bool {
 	return r.Describes(l) && *r.Failover == *FailoverOf(l)
 }

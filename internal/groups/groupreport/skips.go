@@ -16,9 +16,7 @@ import (
 func WouldSkip(n int64) string { return "would skip " + plural.Of(n, "record") }
 
 // UnmarshalJSON decodes the offset, and parses Skips out of Error. It refuses unknown fields, as the decoding of the enclosing ledger note
-// does.
-// +Offset.UnmarshalJSON/fields fields is UnsyncedOffset without its methods. Decoding into this type avoids a recursive call of
-// UnmarshalJSON.
+// does. It decodes into a local type without methods, to avoid calling itself.
 func (o *UnsyncedOffset) UnmarshalJSON(value []byte) error {
 	type fields UnsyncedOffset
 	d := json.NewDecoder(bytes.NewReader(value))

@@ -20,14 +20,15 @@ import (
 // OffsetsTopic is the topic in which brokers store commits.
 const OffsetsTopic = "__consumer_offsets"
 
-// DeniedPatterns lists the regular expressions of the setting groups.include that match group names which Lockstep's user may not describe.
-// It is used to warn that the offsets of such groups are not copied.
+// DeniedPatterns is a list of regular expressions from the setting groups.include. Each expression matches group names that Lockstep's user
+// may not describe. The list is used to warn that the offsets of such groups are not copied.
 type DeniedPatterns []string
 
-// Probe returns the expressions for which the user lacks the right Describe. For each expression, it sends FindCoordinator for one made-up
-// group name that begins with the expression's literal prefix. That request needs Describe on the group, whether or not the group exists.
+// Probe returns the expressions for which the user lacks the right Describe. For each expression, it sends FindCoordinator for one group
+// name. The name is the expression's literal prefix, with a made-up suffix unless the whole expression is literal. FindCoordinator needs
+// Describe on the group, whether or not the group exists.
 func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (DeniedPatterns, error) {
-	var hidden DeniedPatterns
+	var denied DeniedPatterns
 	for _, expr := range include {
 		re, err := regexp.Compile(expr)
 		if err != nil {
@@ -42,31 +43,31 @@ func Probe(ctx context.Context, cl kmsg.Requestor, include []string) (DeniedPatt
 		resp, err := req.RequestWith(ctx, cl)
 		deniedInResponse := err == nil && resp.ErrorCode == kerr.GroupAuthorizationFailed.Code
 		if deniedInResponse || errors.Is(err, kerr.GroupAuthorizationFailed) {
-			hidden = append(hidden, expr)
+			denied = append(denied, expr)
 		} else if _, responded := errors.AsType[*kerr.Error](err); err != nil && !responded {
 			return nil, fmt.Errorf("find the coordinator of group %s: %w", problem.Quoted(name), err)
 		}
 	}
-	return hidden, nil
+	return denied, nil
 }
 
 // Explain returns a warning that describes the effect of the missing rights. visible is the number of matching groups that the mirror does
 // see.
-func (h DeniedPatterns) Explain(visible int) string {
+func (d DeniedPatterns) Explain(visible int) string {
 	const remedy = "Grant it Describe on the groups, or narrow groups.include to the names and prefixes that its ACLs cover"
 	if visible == 0 {
 		return fmt.Sprintf("the source's user may not describe groups that match %q, and sees none: no offsets are carried over, "+
-			"so every consumer starts over after a failover. %s, or set groups.enabled to false", []string(h), remedy)
+			"so every consumer starts over after a failover. %s, or set groups.enabled to false", []string(d), remedy)
 	}
 	return fmt.Sprintf("the source's user may describe only some of the groups that match %q: "+
-		"the offsets of any others are not carried over. %s", []string(h), remedy)
+		"the offsets of any others are not carried over. %s", []string(d), remedy)
 }
 
 // MayFollow returns nil if the broker's Metadata response shows that the user may read OffsetsTopic. With brokers before Kafka 2.3, only
 // the right Describe can be checked.
 func MayFollow(ctx context.Context, cl kmsg.Requestor) error {
 	p, err := ask.MetadataQuery{Topics: []string{OffsetsTopic}, Rights: true}.Send(ctx, cl)
-	if brokerprobe.Lacking(p.Topic(OffsetsTopic), kmsg.ACLOperationRead) != "" && p.Topic(OffsetsTopic).Err == nil {
+	if brokerprobe.MissingRights(p.Topic(OffsetsTopic), kmsg.ACLOperationRead) != "" && p.Topic(OffsetsTopic).Err == nil {
 		return kerr.TopicAuthorizationFailed
 	}
 	return cmp.Or(err, p.Topic(OffsetsTopic).Err)

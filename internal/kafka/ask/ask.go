@@ -57,8 +57,8 @@ func (q MetadataQuery) Send(ctx context.Context, to kmsg.Requestor) (*Snapshot, 
 	}
 	defer transit.Of(cl).Await(ctx).End()
 	resp, err := q.request().RequestWith(ctx, to)
-	if away, ok := errors.AsType[unreachableError](context.Cause(ctx)); ok && err != nil {
-		return p, away.error
+	if unreachable, ok := errors.AsType[unreachableError](context.Cause(ctx)); ok && err != nil {
+		return p, unreachable.error
 	}
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)
@@ -99,8 +99,8 @@ type unreachableError struct{ error }
 // client would retry for half a minute, and then report the caller's deadline instead of the real cause.
 func cancelIfUnreachable(ctx context.Context, cl *kgo.Client) (_ context.Context, done func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for backoff.Sleep(ctx, probeBrokersAfter) {
 			_, err := Any(ctx, cl)
 			if err != nil {
@@ -113,24 +113,24 @@ func cancelIfUnreachable(ctx context.Context, cl *kgo.Client) (_ context.Context
 	})
 	return ctx, func() {
 		cancel(nil)
-		watching.Wait()
+		wg.Wait()
 	}
 }
 
 // Any returns the cluster's id and brokers from the first broker that responds. It tries each broker once, so a dead broker costs little
 // time.
 func Any(ctx context.Context, cl *kgo.Client) (*Snapshot, error) {
-	var asking sync.WaitGroup
-	defer asking.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	brokers := append(cl.DiscoveredBrokers(), cl.SeedBrokers()...)
 	snapshots := make(chan *Snapshot, len(brokers))
 	errs := make(chan error, len(brokers))
-	for asked, failed := 0, 0; ; asked++ {
-		if asked < len(brokers) {
-			asking.Go(func() {
-				if p, err := Topics(ctx, brokers[asked]); err != nil {
+	for started, failed := 0, 0; ; started++ {
+		if started < len(brokers) {
+			wg.Go(func() {
+				if p, err := Topics(ctx, brokers[started]); err != nil {
 					errs <- err
 				} else {
 					snapshots <- p
@@ -155,16 +155,16 @@ const connectLimit = time.Second
 
 // Connect gives each client a working connection to each of its known brokers, as far as that is possible within connectLimit.
 //
-// kgo notices a broken idle connection only when it uses the connection. So after the brokers have restarted, a request would back off once
-// for each broker, and kgo's own Metadata request gives up at the fourth broker.
+// kgo notices a broken idle connection only when it uses the connection. So after the brokers have restarted, a request would fail and back
+// off once for each broker. kgo's own Metadata request would even give up at the fourth broker.
 func Connect(ctx context.Context, clients ...*kgo.Client) {
 	ctx, cancel := context.WithTimeout(ctx, connectLimit)
 	defer cancel()
-	var asking sync.WaitGroup
-	defer asking.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	for _, cl := range clients {
 		for _, b := range append(cl.DiscoveredBrokers(), cl.SeedBrokers()...) {
-			asking.Go(func() {
+			wg.Go(func() {
 				if _, err := Topics(ctx, b); err != nil {
 					_, _ = Topics(ctx, b) // a later request that needs this broker reports the error
 				}
@@ -176,8 +176,8 @@ func Connect(ctx context.Context, clients ...*kgo.Client) {
 // Absent reports whether err comes from a Metadata response that shows that a topic or partition does not exist. After any other error, it
 // is unknown whether the topic or partition exists.
 func Absent(err error) bool {
-	_, notHere := errors.AsType[missingReplicaError](err)
-	return !notHere && errors.Is(err, kerr.UnknownTopicOrPartition)
+	_, missingReplica := errors.AsType[missingReplicaError](err)
+	return !missingReplica && errors.Is(err, kerr.UnknownTopicOrPartition)
 }
 
 // Retriable reports whether a request that failed with err may succeed later, for example after a leader election or a broker's restart.
@@ -191,8 +191,8 @@ func Retriable(err error) bool {
 // firstPause is the pause before the first retry. It is short, because clients may be waiting for a leader election to finish.
 const firstPause = 20 * time.Millisecond
 
-// Retry calls try again as long as its error is [Retriable], until ctx ends. If ctx ends, Retry prefers to return the last error from
-// before the end of ctx.
+// Retry calls the function try again as long as its error is [Retriable], until ctx ends. If ctx ends, Retry returns the last error that
+// occurred before ctx ended, if there is one.
 func Retry(ctx context.Context, try func() error) (last error) {
 	for wait := backoff.New(firstPause, 250*time.Millisecond); ; {
 		err := try()

@@ -35,8 +35,9 @@ func (c Configs) Compacts() bool { return strings.Contains(c.Values["cleanup.pol
 // Deletes reports whether a topic's cleanup.policy includes "delete".
 func (c Configs) Deletes() bool { return strings.Contains(c.Values["cleanup.policy"], "delete") }
 
-// Describe returns the configs of the named resources. Unlike with kadm, a resource that the user may not describe doesn't make the other
-// resources fail. If the whole request fails, every resource gets the request's error. err is the error of the first resource that has one.
+// Describe returns the configs of the named resources, each with its own error. Unlike with kadm, a missing right on one resource doesn't
+// make the other resources fail. If the whole request fails, every resource gets the request's error. err is the first of the resources'
+// errors.
 func Describe(ctx context.Context, from kmsg.Requestor, kind kmsg.ConfigResourceType, names ...string) (all map[string]Configs, err error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	resp := kmsg.NewPtrDescribeConfigsResponse()

@@ -17,8 +17,8 @@ import (
 )
 
 // Undescribable returns, sorted, the wanted topics that exist although the user may not describe them. listed is the result of [All], from
-// which brokers silently omit such topics. Undescribable finds the topics with DescribeLogDirs, which lists every partition to any user who
-// has Describe on the cluster.
+// which brokers silently omit such topics. Undescribable finds the topics with DescribeLogDirs, which lists every partition and requires
+// only Describe on the cluster.
 //
 // The result is known to be complete only if the error is nil, which requires a response from every broker.
 func Undescribable(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails, wanted func(topic string) bool) ([]string, error) {
@@ -33,16 +33,16 @@ func Undescribable(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails
 	if err != nil {
 		return nil, err
 	}
-	var hidden []string
+	var denied []string
 	for _, name := range names {
 		switch err := byName.Topic(name).Err; {
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
-			hidden = append(hidden, name)
+			denied = append(denied, name)
 		case err != nil && !Absent(err):
 			incomplete = errors.Join(incomplete, withLocation(partkey.Of(name, wholeTopic), err))
 		}
 	}
-	return hidden, incomplete
+	return denied, incomplete
 }
 
 // storedTopics returns the topics in the log directories of all brokers. Together with an error, it may return the topics of only some
@@ -55,11 +55,11 @@ func storedTopics(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails)
 	brokers := cluster.Brokers.NodeIDs()
 	sizes := make([]map[partkey.Key]int64, len(brokers))
 	errs := make([]error, len(brokers))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, id := range brokers {
-		asking.Go(func() { sizes[i], errs[i] = logSizes(ctx, cl, id, nil) })
+		wg.Go(func() { sizes[i], errs[i] = logSizes(ctx, cl, id, nil) })
 	}
-	asking.Wait()
+	wg.Wait()
 	stored := map[string]bool{}
 	for _, of := range sizes {
 		for k := range of {
@@ -74,21 +74,21 @@ func storedTopics(ctx context.Context, cl *kgo.Client, listed kadm.TopicDetails)
 	return stored, coversListed(stored, brokers, listed)
 }
 
-// coversListed checks the topics found in the log directories against the topics that are known to exist. It returns an error if the log
-// directories' list may be incomplete.
+// coversListed returns an error if stored, the topics found in the brokers' log directories, may be incomplete. That is the case if a
+// broker with a replica of a listed topic is down, or if none of the listed topics was found.
 func coversListed(stored map[string]bool, brokers []int32, listed kadm.TopicDetails) error {
 	found := len(listed) == 0
 	for name, t := range listed {
 		found = found || stored[name]
 		for _, p := range t.Partitions {
 			for _, id := range p.Replicas {
-				if !slices.Contains(brokers, id) { // an unlisted topic may have all its replicas on this broker
+				if !slices.Contains(brokers, id) { // a topic that the user may not describe may have all its replicas on this broker
 					return fmt.Errorf("broker %d is down", id)
 				}
 			}
 		}
 	}
-	if !found { // a service without disks may respond with empty directories
+	if !found { // a Kafka service without disks may respond with empty log directories
 		return errors.New("the brokers' log directories don't name the cluster's topics")
 	}
 	return nil

@@ -122,7 +122,7 @@ type noLeaderError struct{}
 func (noLeaderError) Error() string { return "no leader" }
 func (noLeaderError) Unwrap() error { return kerr.LeaderNotAvailable }
 
-// locate returns the id of a partition's leader.
+// locate returns the id of a partition's leader, and the target to use in requests to that leader.
 func (p *Snapshot) locate(k partkey.Key) (int32, logread.Target, error) {
 	t := p.Topic(k.Topic)
 	x, ok := t.Partitions[k.Partition]
@@ -138,8 +138,8 @@ func (p *Snapshot) locate(k partkey.Key) (int32, logread.Target, error) {
 	return x.Leader, target, nil
 }
 
-// Leader returns a partition's leader, and the target to use in requests to it. The target contains the leader epoch, so a broker that is
-// no longer the leader refuses these requests.
+// Leader returns a partition's leader, and the [logread.Target] that identifies the partition in requests to that leader. The target
+// contains the leader epoch, so a broker that is no longer the leader refuses these requests.
 func (p *Snapshot) Leader(topic string, partition int32) (kmsg.Requestor, logread.Target, error) {
 	k := partkey.Of(topic, partition)
 	id, target, err := p.locate(k)

@@ -49,8 +49,8 @@ func NewMetadataCache(cl *kgo.Client) *MetadataCache {
 	return &MetadataCache{cl: cl, topics: map[string]*cachedTopic{}}
 }
 
-// Topics returns the metadata of the named topics. Each topic comes from a request that was sent after since, or after this call began. If
-// since is zero, any cached topic is accepted.
+// Topics returns the metadata of the named topics. A cached topic is used only if it was requested after the time since. The other topics
+// come from a request that is sent during this call. If since is zero, any cached topic is used.
 func (s *MetadataCache) Topics(ctx context.Context, since time.Time, names ...string) (*Snapshot, error) {
 	p := &Snapshot{Asked: time.Now(), cl: s.cl, Metadata: kadm.Metadata{Topics: make(kadm.TopicDetails, len(names))}}
 	names = s.fillFromCache(p, since, names)
@@ -86,7 +86,7 @@ func (s *MetadataCache) fillFromCache(p *Snapshot, since time.Time, names []stri
 	p.Brokers = s.brokers
 	for _, name := range names {
 		m := s.topics[name]
-		if m == nil || !m.requested.After(since) { // if the times are equal, the request may have come first
+		if m == nil || !m.requested.After(since) { // if the two times are equal, the request may have been sent before the time since
 			lacking = append(lacking, name)
 			continue
 		}
@@ -138,8 +138,9 @@ func (s *MetadataCache) send(ctx context.Context, r *sharedRequest) error {
 	return nil
 }
 
-// Offsets is like [Snapshot.Offsets], for a caller that polls. It reuses a topic's cached leaders as long as they respond without an error.
-// The offsets are always fresh. A partition is reported as [Absent] only if metadata that arrived during this call lacks it.
+// Offsets is like [Snapshot.Offsets], for a caller that polls. It keeps using a topic's cached metadata as long as the topic's leaders
+// respond without an error. The offsets are always fresh. A partition is reported as [Absent] only on the basis of metadata that arrived
+// during this call.
 func (s *MetadataCache) Offsets(ctx context.Context, m logread.OffsetSpec, keys []partkey.Key) ListedOffsets {
 	s.mu.Lock()
 	for _, k := range keys {

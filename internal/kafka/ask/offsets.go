@@ -28,9 +28,9 @@ type ListedOffsets struct {
 
 var errUnlisted = errors.New("the cluster has not listed the partition")
 
-// missingReplicaError wraps an UNKNOWN_TOPIC_OR_PARTITION error from the leader of a partition that exists according to the metadata. Such
-// an error doesn't show that the partition is deleted. A broker also returns it for a replica that was moved away, or that is not loaded
-// yet.
+// missingReplicaError wraps an UNKNOWN_TOPIC_OR_PARTITION error from a partition's leader, when the metadata shows that the partition
+// exists. The wrapper keeps callers from concluding that the partition is deleted. A broker also returns this error for a replica that was
+// moved away or is not loaded yet.
 type missingReplicaError struct{ error }
 
 func (e missingReplicaError) Unwrap() error { return e.error }
@@ -109,7 +109,7 @@ func (p *Snapshot) Fenced() *Snapshot {
 // Offsets requests one kind of offset for the given partitions from their leaders. It contacts all leaders concurrently and doesn't retry,
 // so a failing broker affects only its own partitions. In a query by time ([logread.After]), a partition without a record at or after that
 // time gets its high watermark.
-func (p *Snapshot) Offsets(ctx context.Context, m logread.OffsetSpec, keys []partkey.Key) ListedOffsets {
+func (p *Snapshot) Offsets(ctx context.Context, spec logread.OffsetSpec, keys []partkey.Key) ListedOffsets {
 	out := ListedOffsets{make(map[partkey.Key]logread.Offset, len(keys))}
 	led := map[int32][]logread.Target{}
 	for _, k := range keys {
@@ -124,10 +124,10 @@ func (p *Snapshot) Offsets(ctx context.Context, m logread.OffsetSpec, keys []par
 		}
 	}
 	var mu sync.Mutex
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for leader, parts := range led {
-		asking.Go(func() {
-			results, err := logread.Offsets(ctx, p.cl.Broker(int(leader)), m, parts...)
+		wg.Go(func() {
+			results, err := logread.Offsets(ctx, p.cl.Broker(int(leader)), spec, parts...)
 			mu.Lock()
 			defer mu.Unlock()
 			for i, t := range parts {
@@ -142,8 +142,8 @@ func (p *Snapshot) Offsets(ctx context.Context, m logread.OffsetSpec, keys []par
 			}
 		})
 	}
-	asking.Wait()
-	if m.Timed() {
+	wg.Wait()
+	if spec.Timed() {
 		old := slices.DeleteFunc(out.Failed(), func(k partkey.Key) bool { return !errors.Is(out.of[k].Err, logread.ErrNoOffset) })
 		maps.Copy(out.of, p.Offsets(ctx, logread.HighWatermark, old).of)
 	}
@@ -155,13 +155,13 @@ func (p *Snapshot) Offsets(ctx context.Context, m logread.OffsetSpec, keys []par
 //
 // If a leader has moved or has closed its connection, Offsets retries until the client's retry timeout. It does not wait for a partition
 // without a leader, or for a broker that is down. Use [Retry] for that.
-func Offsets(ctx context.Context, cl *kgo.Client, m logread.OffsetSpec, topics ...string) (ListedOffsets, error) {
-	all := listOffsets(ctx, cl, topics, m)
+func Offsets(ctx context.Context, cl *kgo.Client, spec logread.OffsetSpec, topics ...string) (ListedOffsets, error) {
+	all := listOffsets(ctx, cl, topics, spec)
 	return all[0], all[0].Err()
 }
 
-// Bounds is like [Offsets], but requests two offsets for each partition: first the log start offset, and then the kind of end offset that
-// end selects.
+// Bounds is like [Offsets], but requests two offsets for each partition: first the log start offset, and then an end offset. The parameter
+// end selects the kind of end offset, such as the high watermark.
 func Bounds(ctx context.Context, cl *kgo.Client, end logread.OffsetSpec, topics ...string) (starts, ends ListedOffsets, _ error) {
 	all := listOffsets(ctx, cl, topics, logread.Start, end)
 	return all[0], all[1], cmp.Or(all[0].Err(), all[1].Err())
@@ -195,19 +195,19 @@ func (p *Snapshot) fail(topics []string, err error) {
 }
 
 // retryMoved requests the offsets again for the partitions whose leaders may have moved. It stores the new leaders in p.
-func (o ListedOffsets) retryMoved(ctx context.Context, p *Snapshot, m logread.OffsetSpec) {
+func (o ListedOffsets) retryMoved(ctx context.Context, p *Snapshot, spec logread.OffsetSpec) {
 	limit := p.cl.OptValue(kgo.RetryTimeoutFn).(func(int16) time.Duration)(int16(kmsg.ListOffsets))
 	for wait, began := backoff.New(firstPause, 2*time.Second), time.Now(); limit == 0 || time.Since(began) < limit; {
 		moved := slices.DeleteFunc(o.Failed(), func(k partkey.Key) bool {
 			err := o.of[k].Err
-			_, notHere := errors.AsType[missingReplicaError](err)
+			_, missingReplica := errors.AsType[missingReplicaError](err)
 			if k.Partition == wholeTopic {
 				// The Metadata response had an error for the whole topic, so there is no leader to retry. Returning true removes the key
 				// from the retries.
 				return true
 			}
 			// A leader may have moved if its broker doesn't have the partition, doesn't lead it, or can't be reached.
-			mayHaveMoved := notHere || errors.Is(err, kerr.NotLeaderForPartition) || kgo.IsRetryableBrokerErr(err)
+			mayHaveMoved := missingReplica || errors.Is(err, kerr.NotLeaderForPartition) || kgo.IsRetryableBrokerErr(err)
 			return !mayHaveMoved
 		})
 		if len(moved) == 0 || !wait.Sleep(ctx) {
@@ -218,7 +218,7 @@ func (o ListedOffsets) retryMoved(ctx context.Context, p *Snapshot, m logread.Of
 			break
 		}
 		maps.Copy(p.Topics, next.Topics)
-		for k, a := range p.Offsets(ctx, m, moved).of {
+		for k, a := range p.Offsets(ctx, spec, moved).of {
 			if a.Err == nil || ctx.Err() == nil { // if ctx has ended, keep the earlier error, which is more informative
 				o.of[k] = a
 			}

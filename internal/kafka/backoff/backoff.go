@@ -22,7 +22,7 @@ func SleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) boo
 	return ctx.Err() == nil
 }
 
-// Doubled returns the duration first, doubled n times and capped at most.
+// Doubled doubles the duration first n times, and returns the result. The parameter most is the upper limit.
 func Doubled(n int, first, most time.Duration) time.Duration {
 	n = max(n, 0)
 	if first > most>>n {
@@ -42,7 +42,7 @@ type Pauses struct {
 	n           int
 }
 
-// New returns a back-off whose pauses begin at the duration first, and are capped at most.
+// New returns a back-off. The parameter first is its first pause, and most is its longest pause.
 func New(first, most time.Duration) *Pauses { return &Pauses{first: first, most: most} }
 
 // Next returns the next pause.
@@ -57,5 +57,6 @@ func (p *Pauses) Sleep(ctx context.Context) bool { return Sleep(ctx, p.Next()) }
 // Reset begins the series again.
 func (p *Pauses) Reset() { p.n = 0 }
 
-// After returns the pause that follows the pause last, for a caller that stores the last pause itself. If last is 0, After returns first.
+// After returns the next pause of a back-off, for a caller that stores the previous pause itself and passes it as last. If last is 0, the
+// result is the parameter first.
 func After(last, first, most time.Duration) time.Duration { return max(Doubled(1, last, most), first) }

@@ -22,11 +22,11 @@ func Refused(err error) bool {
 // ErrDispensable means that the destination has refused a topic config that is not needed for copying the records.
 var ErrDispensable = errors.New("the copy does without a config that the destination refuses")
 
-// Configs finds out which of the wanted topic configs the brokers accept. granted has the needed configs and the accepted wanted configs.
-// refused has the sorted keys of the remaining wanted configs. validate must not change anything in the cluster. It is called only once if
-// nothing is refused.
+// Configs finds out which topic configs the brokers accept. needed holds the mandatory configs, and wanted holds the optional ones. granted
+// has the mandatory configs and the accepted optional ones. refused has the sorted keys of the refused optional configs.
 //
-// A policy gives its reason only as free text, so Configs has to try each wanted config separately.
+// validate tests a set of configs, and must not change anything in the cluster. It is called only once if nothing is refused. Otherwise
+// Configs tests each optional config separately, because a broker's policy gives its reason only as free text.
 func Configs(
 	needed, wanted map[string]string,
 	validate func(map[string]string) error,
@@ -40,8 +40,8 @@ func Configs(
 	if err != nil && !Refused(err) {
 		return nil, nil, err
 	}
-	// A policy may also require a config, such as min.insync.replicas. The configs that were refused before the required config was added
-	// then get a second try.
+	// A broker's policy may also require a config, such as min.insync.replicas. Until that config is added, every other config is refused
+	// too. So those configs get a second try afterwards.
 	refused = slices.Sorted(maps.Keys(wanted))
 	for again := true; again; {
 		unmet, keys := err != nil, refused

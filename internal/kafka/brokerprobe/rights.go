@@ -22,7 +22,7 @@ func Group(ctx context.Context, cl kmsg.Requestor, group string) error {
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
-	return refusal(err, "offsets.topic.replication.factor")
+	return probeError(err, "offsets.topic.replication.factor")
 }
 
 // Transaction checks that the user has a transactional producer's rights for a transactional id. It sends EndTxn for a transaction that
@@ -34,12 +34,12 @@ func Transaction(ctx context.Context, cl kmsg.Requestor, id string) error {
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
-	return refusal(err, "transaction.state.log.replication.factor")
+	return probeError(err, "transaction.state.log.replication.factor")
 }
 
-// refusal interprets the error of a request that was sent only to test a right, and that can't succeed. Most error codes show that the
-// request was authorised, and refusal returns nil for them.
-func refusal(err error, factor string) error {
+// probeError interprets the error of a request that was sent only to test a right. Such a request can't succeed. Most error codes show that
+// the request was authorised, so probeError returns nil for them.
+func probeError(err error, factor string) error {
 	var kafkaErr *kerr.Error
 	switch {
 	case errors.Is(err, kerr.GroupAuthorizationFailed), errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
@@ -52,9 +52,9 @@ func refusal(err error, factor string) error {
 	return err
 }
 
-// Lacking lists the wanted operations that the user may not perform on a topic. It returns "" if the broker has not reported the authorised
-// operations, so the topic must have been looked up with kadm.WithAuthorizedOps.
-func Lacking(t kadm.TopicDetail, want ...kadm.ACLOperation) string {
+// MissingRights lists the wanted operations that the user may not perform on a topic. It returns "" if the broker has not reported the
+// authorised operations. So the topic must have been looked up with ask.MetadataQuery.Rights or kadm.WithAuthorizedOps.
+func MissingRights(t kadm.TopicDetail, want ...kadm.ACLOperation) string {
 	if len(t.AuthorizedOperations) == 0 {
 		return ""
 	}

@@ -29,8 +29,8 @@ func (v Versions) Supports(key kmsg.Key, version int16) bool {
 	return ok && newest >= version
 }
 
-// HasGroupConfigs reports whether the broker supports group configs. They were added in Kafka 4.0, as was version 1 of
-// ConsumerGroupHeartbeat. An older broker fails any whole request that includes a group's configs, and logs an error.
+// HasGroupConfigs reports whether the broker supports group configs. It checks for version 1 of ConsumerGroupHeartbeat, because both were
+// added in Kafka 4.0. If a request includes a group's configs, an older broker fails the whole request, and logs an error.
 func (v Versions) HasGroupConfigs() bool { return v.Supports(kmsg.ConsumerGroupHeartbeat, 1) }
 
 // GroupConfigs checks that the user may describe a group's configs or, if alter is set, change them. It only validates the change. The

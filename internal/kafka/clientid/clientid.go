@@ -1,5 +1,5 @@
-// Package clientid declares the client ids that Lockstep sends to brokers. Brokers apply quotas by client id. If an id is missing from
-// [Own], a default quota that was copied from the other cluster would throttle it.
+// Package clientid declares the client ids that Lockstep sends to brokers. Brokers apply quotas by client id. [Own] must list every id of
+// Lockstep's own connections. Otherwise a default quota that the mirror copies from the other cluster would throttle those connections.
 package clientid
 
 const (
@@ -9,7 +9,7 @@ const (
 	Ledger = "lockstep-ledger"
 	// Owner is the client id for the consumer group that distributes the partitions among the instances.
 	Owner = "lockstep-owner"
-	// Proxy is the client id with which the proxy requests the list of brokers.
+	// Proxy is the client id of the proxy's own requests, such as those for the list of brokers, and of test logins.
 	Proxy = "lockstep-proxy"
 	// Journal is the client id for the zero-loss journal. Every write to a topic that zero_loss protects waits for that journal.
 	Journal = "lockstep-journal"

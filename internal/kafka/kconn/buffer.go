@@ -16,7 +16,7 @@ type Buffer struct {
 	body  []byte
 	refs  atomic.Int32
 	free  func()
-	old   bool // was already idle at the last Pool.Age; guarded by Pool.mu
+	old   bool // old is true if the buffer was already idle at the last call of Pool.Age. Pool.mu guards it.
 }
 
 // Bytes returns the response without its header. The slice must not be used after the last Release.
@@ -55,8 +55,8 @@ func (b *Buffer) Release() {
 	}
 }
 
-// Size classes range from 4 KiB to 128 MiB in four steps per doubling, so a buffer wastes at most a quarter. Larger
-// buffers have no class.
+// Buffers are pooled by size class. The classes range from 4 KiB to 128 MiB, with four classes for each doubling of the size, so at most a
+// quarter of a buffer is wasted. Larger buffers have no class.
 const (
 	minShift   = 12
 	maxShift   = 27

@@ -28,7 +28,7 @@ const allocFrom = 8 << 10
 type Conn struct {
 	d                *Dialer
 	addr             string
-	nc               net.Conn // the field link, or a TLS connection on top of link
+	nc               net.Conn // the connection to use: either the field link itself, or a TLS connection on top of link
 	link             *transit.Conn
 	corr             int32
 	versions         map[int16]Range
@@ -280,7 +280,7 @@ func (c *Conn) alloc(ctx context.Context, n int) (*Buffer, error) {
 	// Restart the timeout, because the time spent waiting for memory is not the broker's fault.
 	err = c.nc.SetDeadline(time.Now().Add(c.d.RequestTimeout))
 	if err == nil {
-		err = ctx.Err() // SetDeadline may have overwritten the deadline that a cancellation set
+		err = ctx.Err() // check ctx again, because SetDeadline may have overwritten the past deadline that signals a cancellation
 	}
 	if err != nil {
 		b.Release()

@@ -81,10 +81,10 @@ func (d *Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", addr, err)
 	}
-	v := int16(3) // not the newest version, which would need a second request at older brokers
+	v := int16(3) // not the newest version of ApiVersions, because older brokers would refuse it, which costs a second request
 	err = c.apiVersions(ctx, v)
 	if errors.Is(err, ErrClosed) && ctx.Err() == nil {
-		// Some brokers close the connection on a version they don't know.
+		// Some brokers close the connection if they don't support the request's version. So connect again, and use version 0.
 		c, err = d.open(ctx, addr)
 		if err == nil {
 			err = c.apiVersions(ctx, 0)

@@ -20,7 +20,7 @@ type FailureObserver interface {
 // Broker is a minimal handle to an open broker connection of any kind, over which a SASL login can be run. It consists of the broker's
 // address and a function that sends requests.
 type Broker struct {
-	Addr    string // Kerberos and AWS IAM use the host in their signed tokens
+	Addr    string // the broker's address; Kerberos and AWS IAM include its host in their signed tokens
 	Version int16  // the version of SaslAuthenticate to use
 	Request func(context.Context, kmsg.Request) (kmsg.Response, error)
 }
@@ -94,7 +94,8 @@ func (b Broker) exchangeTokens(ctx context.Context, mechanism string, session sa
 
 // Broker returns a handle with which the caller can log in on this connection, if the dialer has no SASL mechanism.
 func (c *Conn) Broker() Broker {
-	version, _ := c.Version(int16(kmsg.SASLAuthenticate), 0, 2) // a broker without this API refuses the handshake anyway
+	// ignore the error, because a broker without SaslAuthenticate refuses the handshake anyway
+	version, _ := c.Version(int16(kmsg.SASLAuthenticate), 0, 2)
 	return Broker{Addr: c.addr, Version: version, Request: c.request}
 }
 
@@ -113,8 +114,8 @@ func (c *Conn) authenticate(ctx context.Context) error {
 	return err
 }
 
-// loginError classifies the error of a login that ended without a response from the broker. It reports wrong credentials only if the login
-// was not cancelled and did not time out, because a timeout also closes the connection.
+// loginError classifies the error of a login that ended without a response from the broker. Such a failure counts as wrong credentials,
+// unless the login was cancelled or timed out. A timeout also closes the connection, so a closed connection alone doesn't show a refusal.
 func loginError(ctx context.Context, mechanism string, err error) error {
 	var slow interface{ Timeout() bool }
 	switch {

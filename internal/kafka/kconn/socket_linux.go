@@ -10,16 +10,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn/rawio"
 )
 
-// socket is a TCP connection that reads and writes through [rawio], to avoid waking the Go runtime's monitor thread. Waiting and deadlines
-// are still handled by the runtime.
+// socket is a TCP connection that saves CPU time by making its reads and writes with [rawio], which doesn't wake the Go runtime's monitor
+// thread. Waiting and deadlines are still handled by the runtime.
 type socket struct {
 	net.Conn
 	raw syscall.RawConn
 }
 
 const (
-	// largeRead is the buffer size from which a read uses an ordinary system call instead of rawio, because processing that much data may
-	// take long.
+	// largeRead is the buffer size from which a read uses an ordinary system call instead of rawio. Processing that much data may take
+	// long, and only an ordinary call wakes the runtime's monitor thread, which preempts long work.
 	largeRead = 64 << 10
 	iovMax    = 1024
 )

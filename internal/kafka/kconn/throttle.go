@@ -44,13 +44,14 @@ func Throttled(resp *kmsg.FetchResponse) bool {
 	return resp.ErrorCode == 0 && resp.ThrottleMillis > 0
 }
 
-// rawThrottle is like ThrottleOf, for an encoded response. It doesn't need to decode the usual Fetch and Produce responses.
+// rawThrottle is like ThrottleOf, for an encoded response. For the usual Fetch and Produce responses, it finds the throttle time without
+// decoding them.
 func rawThrottle(key, version int16, body []byte) time.Duration {
 	switch {
 	case key == int16(kmsg.Fetch) && version >= 1 && len(body) >= 4:
 		return throttleTime(int32(binary.BigEndian.Uint32(body)))
 	case key == int16(kmsg.Produce) && bytes.HasSuffix(body, []byte{0, 0, 0, 0, 0}):
-		return 0 // a Produce response ends with the throttle time, perhaps followed by a tag count of 0
+		return 0 // the throttle time is 0, because a Produce response ends with that field, perhaps followed by a tag count of 0
 	}
 	resp := kmsg.ResponseForKey(key)
 	if resp == nil {

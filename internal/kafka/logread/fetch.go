@@ -18,8 +18,9 @@ import (
 var ErrWithheld = errors.New("the broker has records there and sends none: " +
 	"its remote storage is slow or over remote.log.manager.fetch.max.bytes.per.second")
 
-// When a Fetch is repeated because the broker withheld records, its maximum wait begins at firstRemoteWait, and doubles up to
-// lastRemoteWait. The reason is that older brokers abandon a read from remote storage when the request's maximum wait is over.
+// If a broker has records but sends none, the Fetch is repeated with a longer maximum wait. That wait begins at firstRemoteWait, and
+// doubles up to lastRemoteWait. The reason is that older brokers abandon a read from remote storage when the request's maximum wait is
+// over.
 const (
 	firstRemoteWait = 250 * time.Millisecond
 	lastRemoteWait  = 8 * time.Second
@@ -67,9 +68,9 @@ func (q Query) readableEnd(a *kmsg.FetchResponseTopicPartition) int64 {
 // Fetch fetches from a partition's leader at one offset, and returns the partition's part of the response. Error codes are returned as
 // errors.
 //
-// A response without records means that the log has no records between that offset and the end offset in the response. Fetch repeats the
-// request if the broker throttles it (KIP-219), or withholds records that are in remote storage (KIP-405). If the records are still
-// withheld after about 16 s, Fetch returns ErrWithheld.
+// A result without records means that the log has no records from that offset up to the response's high watermark (with READ_COMMITTED, its
+// last stable offset). Fetch repeats the request if the broker throttles it (KIP-219), or withholds records that are in remote storage
+// (KIP-405). If the records are still withheld after about 16 s, Fetch returns ErrWithheld.
 func Fetch(ctx context.Context, broker kmsg.Requestor, q Query, from int64) (*kmsg.FetchResponseTopicPartition, error) {
 	isWithheld := false
 	for waits := backoff.New(firstRemoteWait, 2*lastRemoteWait); ; {

@@ -28,7 +28,7 @@ const (
 	LogEnd
 	// LocalStart is where the log on the broker's own disk begins (KIP-405).
 	LocalStart
-	// timed is the lowest value that encodes a timestamp. Such a value is timed plus the timestamp in milliseconds.
+	// timed is the lowest OffsetSpec that stands for a query by time. Such a query is encoded as timed plus the timestamp in milliseconds.
 	timed
 )
 
@@ -49,8 +49,8 @@ type Offset struct {
 }
 
 // OffsetOf requests one offset of one partition from the partition's leader.
-func OffsetOf(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, t Target) (int64, error) {
-	all, err := Offsets(ctx, broker, m, t)
+func OffsetOf(ctx context.Context, broker kmsg.Requestor, spec OffsetSpec, t Target) (int64, error) {
+	all, err := Offsets(ctx, broker, spec, t)
 	if err != nil {
 		return -1, err
 	}
@@ -59,13 +59,13 @@ func OffsetOf(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, t Target
 
 // Offsets sends one ListOffsets request to a broker, for partitions that the broker leads. Unless the whole request fails, it returns one
 // result for each element of parts. A result's offset is -1 if the result has an error, and is never negative otherwise.
-func Offsets(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, parts ...Target) ([]Offset, error) {
+func Offsets(ctx context.Context, broker kmsg.Requestor, spec OffsetSpec, parts ...Target) ([]Offset, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	timestamp := int64(-1)
 	lo := int16(1)
 	hi := int16(7)
-	switch m {
+	switch spec {
 	case Start:
 		timestamp = -2
 	case Stable:
@@ -80,8 +80,8 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, parts ...
 		lo = localStartVersion
 		hi = localStartVersion
 	}
-	if m.Timed() {
-		timestamp = int64(m - timed)
+	if spec.Timed() {
+		timestamp = int64(spec - timed)
 	}
 	if err := setVersion(broker, req, lo, hi); err != nil {
 		return nil, err
@@ -104,7 +104,8 @@ func Offsets(ctx context.Context, broker kmsg.Requestor, m OffsetSpec, parts ...
 	if err != nil {
 		return nil, err
 	}
-	if m == LocalStart && resp.Version < localStartVersion { // kgo chooses the version itself
+	if spec == LocalStart && resp.Version < localStartVersion {
+		// kgo chooses the request's version itself, and may have chosen one that doesn't support LocalStart
 		return nil, kconn.ErrVersion
 	}
 	return offsetsFromResponse(resp, parts), nil

@@ -58,7 +58,7 @@ type Chunk struct {
 	End int64
 }
 
-// Read returns the first batches in the offset range [from, to). The log must be known to have reached the offset to.
+// Read returns the first batches in the offset range [from, to). The caller must know that the log has reached the end of that range.
 //
 // A chunk without records means that the log cleaner has removed the rest of the range. After an election, the leader's high watermark or
 // last stable offset may still be below the range's end. An empty response is then inconclusive, so Read returns the retriable
@@ -93,9 +93,9 @@ func Read(ctx context.Context, broker kmsg.Requestor, q Query, from, to int64) (
 	return Chunk{}, fmt.Errorf("%w: %w", ErrBroken, err)
 }
 
-// Each calls f once for each batch in [from, to), in order, until read or f returns an error. The first batch may begin below from. The
-// function read should wrap [Read], and find the leader and retry as the caller sees fit. f's argument aborted is meaningful only in a read
-// of committed records.
+// Each calls f once for each batch in the offset range [from, to), in order, until read or f returns an error. The first batch may begin
+// below the range. The caller's function read should find the leader, call [Read], and retry as needed. f's argument aborted is meaningful
+// only in a read of committed records.
 func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protocol.Batch, aborted bool) error) error {
 	for from < to {
 		c, err := read(from)
@@ -123,8 +123,9 @@ func Each(from, to int64, read func(from int64) (Chunk, error), f func(b protoco
 	return nil
 }
 
-// Header converts the header of a stored batch into an [epoch.Batch]. If the mirror has renumbered the batch's records, VCount is 0,
-// because only the records show how many of the source's offsets the batch covers ([protocol.VirtualCount]).
+// Header converts the header of a stored batch into an [epoch.Batch]. The result's VCount is the number of the source's offsets that the
+// batch covers. VCount is 0 if the mirror has renumbered the batch's records to close holes, because only the records then show that number
+// ([protocol.VirtualCount]).
 func Header(b protocol.Batch) epoch.Batch {
 	count := int64(b.LastOffsetDelta()) + 1
 	h := epoch.Batch{P: b.BaseOffset(), Count: count, PEpoch: b.PartitionLeaderEpoch(), VCount: count, Control: b.IsControl()}

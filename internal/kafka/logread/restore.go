@@ -6,7 +6,7 @@ import (
 )
 
 // Restore converts a stored batch into the batch that clients see, with base offset v and leader epoch e. It changes b in place, unless the
-// mirror has renumbered b's records.
+// mirror has renumbered b's records to close holes between them.
 //
 // merged is true if the records had LogAppendTime on the source, but with different times, which one batch can't express. The offsets and
 // timestamps in the result are still right. A caller that also needs the right timestamp type must split the result with

@@ -19,7 +19,7 @@ import (
 )
 
 // Partition converts the offsets of one mirrored partition between the numbering that clients see and the numbering of the destination's
-// brokers.
+// brokers. It is used for single offsets, such as a consumer group's committed offset.
 type Partition struct {
 	Client    *kgo.Client // must connect directly to the brokers, not to a proxy
 	Topic     string
@@ -99,8 +99,8 @@ func (t Partition) End(ctx context.Context) (int64, error) {
 	return logread.OffsetOf(ctx, broker, logread.HighWatermark, target)
 }
 
-// visibleEnd returns the brokers' offset from which span i of the log has no more batches that clients can see. Span i must not be the last
-// span.
+// visibleEnd returns the brokers' offset at which the batches that clients can see end in span i. A span is a range of the log that was
+// either mirrored or written by clients. Span i must not be the log's last span.
 func (t Partition) visibleEnd(i int) int64 {
 	if end := t.Log.Spans[i].PEnd; end >= 0 {
 		return end
@@ -139,8 +139,8 @@ func OffsetRuns(r *protocol.Recoder, b protocol.Batch, at epoch.Placed, flags ui
 	return runs, err
 }
 
-// spanReader reads the batches in one mirrored range of a partition's log, as far as the brokers still have them. It is used to find the
-// brokers' offset for an offset that clients see, and the reverse.
+// spanReader reads the batches in one mirrored range of a partition's log, as far as the brokers still have them. It is used to convert
+// single offsets between the numbering that clients see and the brokers' numbering.
 type spanReader struct {
 	log        *epoch.Log
 	broker     kmsg.Requestor
@@ -173,7 +173,8 @@ func (t Partition) reader(ctx context.Context, span int) (r spanReader, err erro
 	return r, err
 }
 
-// read returns the offsets of the first visible batches in [from, to), and the offset after the batches that it has read.
+// read finds the first batches in [from, to) that clients can see, and returns their offsets in the clients' and the brokers' numbering.
+// next is the brokers' offset after the batches that were read.
 func (r spanReader) read(ctx context.Context, from, to int64) (runs []OffsetRun, next int64, err error) {
 	for next = from; next < to && len(runs) == 0; {
 		c, err := logread.Read(ctx, r.broker, r.query, next, to)
@@ -202,8 +203,8 @@ func (r spanReader) read(ctx context.Context, from, to int64) (runs []OffsetRun,
 }
 
 // search finds the first record that clients see at offset v or above. If there is no such record, search returns the position after the
-// last record, and false. It interpolates, as if the offsets without records were spread evenly. Every third step bisects the range
-// instead.
+// last record, and false. It is an interpolation search, which assumes that the offsets without records are spread evenly. Every third step
+// bisects the range instead.
 func (r spanReader) search(ctx context.Context, v int64) (found OffsetRun, ok bool, _ error) {
 	lo := r.start
 	hi := r.end

@@ -32,8 +32,8 @@ type Export struct {
 	At      time.Time `json:"at"`
 	// Remembered reports that the entries come from an instance's memory. The entries are then a little older than Ends.
 	Remembered bool `json:"remembered,omitempty"`
-	// Ends holds the broker's end offset of each partition, by the key of the partition's ledger entry. Any change after the export has
-	// left batches above that offset.
+	// Ends holds the broker's end offset of each partition, by the key of the partition's ledger entry. If the partition has changed since
+	// the export, the log has batches above that offset.
 	Ends    map[string]int64 `json:"ends"`
 	Entries []ledger.Entry   `json:"entries"`
 }
@@ -141,7 +141,8 @@ func (s Destination) Import(ctx context.Context, x *Export, trust bool) ([]Outco
 		outcomes = append(outcomes, p.Outcome)
 	}
 	if len(states) == 0 {
-		// No partition was restored, so the ledger may be intact, and the other entries may have been deleted on purpose.
+		// No partition was restored, so the ledger may be intact. The export's other entries are not written, because they may have been
+		// deleted from the ledger on purpose.
 		return outcomes, nil
 	}
 	for _, e := range switches {
@@ -195,7 +196,7 @@ func (s Destination) missingEntries(x *Export) (parts []*importedPartition, othe
 			case c.OfSwitch() && !s.View.ClientLocation(c.ID).Known:
 				switches[c.ID] = e
 			case c.OfSwitch(), c.Scope() == ledger.PerLedger, s.View.HasTopic(topic) && !s.View.Lost(topic):
-				// The note is skipped, because the current ledger takes precedence over the export.
+				// The entry is not restored, because the current ledger takes precedence over the export.
 			default:
 				others = append(others, e)
 			}
@@ -250,8 +251,9 @@ func (p *importedPartition) verify(ctx context.Context, x *Export, logs []*broke
 		case open.Kind == epoch.Mirrored && h.Gen == open.Gen:
 			unseen = false
 			if h.Epoch > l.Chain.Newest() {
-				// The source's later leader epoch is added to the log's history. This batch still has the exported span's number
-				// (generation), so no failover or failback happened among any batches that retention has removed.
+				// Add the source's newer leader epoch to the log's epoch history. The batch's header has the same number for its range of
+				// the log (generation) as the export. A failover or a failback would have changed that number, so neither has happened,
+				// even among batches that retention has removed.
 				*l = *l.WithEpoch(h.Epoch, h.V).Raised(h.Epoch, at.Epoch, epoch.FenceHeadroom)
 			}
 		}

@@ -33,14 +33,14 @@ type Failover struct {
 	Topic     string    `json:"topic"`
 	TopicID   ledger.ID `json:"topicId"`
 	Partition int32     `json:"partition"`
-	// Span is the range that clients write. It begins at the broker's offset PStart, which clients see as VStart. The proxy adds Bump to
-	// its leader epochs.
+	// Span is the range of the log that clients write. It begins at the broker's offset PStart, which clients see as VStart. The proxy adds
+	// Bump to the leader epochs of its batches.
 	Span   epoch.Span `json:"span"`
-	Leader int32      `json:"leader"` // the destination's leader epoch when the span began
-	// End is the broker's offset at which the next span begins, or -1 if there is no next span yet.
+	Leader int32      `json:"leader"` // the destination's leader epoch at the failover
+	// End is the broker's offset at which the next range of the log begins, as after a failback. It is -1 if there is no next range yet.
 	End int64 `json:"end"`
-	// Log is the partition's offset mapping, and Lineage is the id of the log's history. Both date from the failover, or from the failback
-	// once a failback has ended the span.
+	// Log is the partition's offset mapping, and Lineage is the id of the log's history. Both are stored at the failover, and are replaced
+	// at the following failback.
 	Log     epoch.Log `json:"log"`
 	Lineage string    `json:"lineage"`
 }
@@ -56,14 +56,17 @@ func compareFailovers(a, b *Failover) int {
 		cmp.Compare(a.Span.Bump, b.Span.Bump), cmp.Compare(a.Span.VStart, b.Span.VStart))
 }
 
-// isOpenSpanOf reports whether the range that the failover has opened for clients' writes is still the newest span of l.
+// isOpenSpanOf reports whether the newest range of the log l is still the range that this failover opened for clients' writes.
 func (s *Failover) isOpenSpanOf(l *epoch.Log) bool {
 	o := l.Open()
 	return o != nil && o.Kind == epoch.Native && o.PStart == s.Span.PStart && o.VStart == s.Span.VStart && o.Bump == s.Span.Bump
 }
 
-// isKnownTo reports whether the log l has already been through this failover. Each failover raises l.Bump and l.MaxEpoch, and neither ever
-// falls. A detach keeps l.Bump, and moves the span to higher offsets when it makes the broker's offsets equal to the clients'.
+// isKnownTo reports whether the offset mapping l already reflects this failover. The leader epochs show that: each failover raises l.Bump,
+// which the proxy adds to leader epochs, and l.MaxEpoch. Neither ever falls.
+//
+// A detach may advance the broker's offsets until they equal the clients'. It keeps l.Bump, but moves the start of the failover's range to
+// a higher offset.
 func (s *Failover) isKnownTo(l *epoch.Log) bool {
 	o := l.Open()
 	if o != nil && o.Kind == epoch.Native && o.Bump == s.Span.Bump {
@@ -115,15 +118,15 @@ func ReadFailovers(ctx context.Context, cl *kgo.Client) (Failovers, error) {
 		case err != nil || s.key() != e.Key:
 			// The entry is skipped, because its value is not a Failover in JSON, or doesn't match its key.
 		case s.Log.Open() != nil && s.Log.Validate() == nil:
-			// Log maps the clients' offsets to the broker's. A description can rebuild a partition only if Log has a span and is
-			// consistent.
+			// Log maps the clients' offsets to the broker's. A description can rebuild a partition only if this mapping is consistent and
+			// not empty.
 			all.put(s)
 		}
 	}
 	return all, nil
 }
 
-// checkCurrent returns an error if a failover's description shows that the partition has changed since the exported state r.
+// checkCurrent returns an error if a failover's description shows that the exported partition state r is out of date.
 func (all Failovers) checkCurrent(r *ledger.PartitionState) error {
 	for _, s := range all.Of(r.TopicID, r.Partition) {
 		switch {
@@ -157,7 +160,8 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 		if s.isOpenSpanOf(l) {
 			described = true
 		} else if s.End < 0 && s.isKnownTo(l) {
-			// The described span has ended. If the log doesn't include the failover yet, r is older than the description, and is ignored.
+			// The range of the log that began with this failover has ended, so its description gets an end offset. A failover that l
+			// doesn't reflect yet is skipped, because r is then older than the description.
 			ended := *s
 			ended.End = max(open.PStart, s.Span.PStart)
 			if i := l.SpanAtP(s.Span.PStart) + 1; s.endsAtSpan(l, i) {
@@ -171,7 +175,8 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 		}
 	}
 	if !described && open.Kind == epoch.Native && open.Bump > 0 {
-		// If Bump is 0, clients see the broker's own offsets, and no description is needed.
+		// Bump is what the proxy adds to leader epochs. If it is 0, clients see the broker's own offsets, and the failover needs no
+		// description.
 		store(Failover{
 			Format:    failoverFormat,
 			Topic:     r.Topic,
@@ -186,22 +191,24 @@ func (all Failovers) update(r *ledger.PartitionState, pending pendingWrites) {
 	}
 }
 
-// endsAtSpan reports whether the described span ends where span i of l begins. Span i must be the first span that begins at a higher broker
-// offset than the described span.
+// endsAtSpan reports whether the range of the log (span) that this failover opened ends where span i of l begins. Span i must be the first
+// span that begins at a higher broker offset than the failover's span.
 func (s *Failover) endsAtSpan(l *epoch.Log, i int) bool {
 	switch {
 	case i >= len(l.Spans):
-		return false // No span begins above the described span.
+		return false // No later range of the log exists.
 	case i == 0 || l.Spans[i-1].PStart < s.Span.PStart:
-		// The log no longer lists the described span, and no other span begins at the same offset. So span i is the next known span.
+		// l no longer lists this failover's range of the log, and no other range begins at the same offset. So range i is the next known
+		// range.
 		return true
 	}
-	// Span i-1 begins at the same offset as the described span. Each failover raises Bump, so a different Bump means that span i-1 belongs
-	// to a later failover. Its end then says nothing about the described span.
+	// Range i-1 of the log begins at the same offset as this failover's range. Each failover raises Bump, which the proxy adds to leader
+	// epochs. So if Bump differs, range i-1 belongs to a later failover, and doesn't show where this failover's range ends.
 	return l.Spans[i-1].Bump == s.Span.Bump
 }
 
-// write stores the pending descriptions in their topic. If the topic is missing, write creates it with the replication factor rf.
+// write stores the pending descriptions of failovers in their backup topic. If the topic is missing, write creates it with the replication
+// factor rf.
 func (pending pendingWrites) write(ctx context.Context, dest *kgo.Client, rf int) error {
 	if len(pending) == 0 {
 		return nil

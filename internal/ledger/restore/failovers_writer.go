@@ -32,7 +32,7 @@ type failoverWriter struct {
 	pending   pendingWrites
 	ids       map[string]ledger.ID // the ids of the topics that have descriptions, by name
 	detached  map[string]bool      // detached topics
-	loaded    bool                 // whether failovers includes the descriptions that were already stored in the topic
+	loaded    bool                 // whether the descriptions that the backup topic already contains have been read
 }
 
 // BackUpFailovers copies into a second topic how the offsets and epochs of each failed-over partition map to the brokers', so that a lost
@@ -111,8 +111,8 @@ func (s Destination) createTopicEarly(ctx context.Context, rf int) {
 	}
 }
 
-// startJob reads the stored descriptions, or writes the pending ones, in the background. The caller must receive a function from the
-// returned channel, and call it to apply the result.
+// startJob reads the stored descriptions of failovers, or writes the pending descriptions, in the background. The caller must receive a
+// function from the returned channel, and call it to apply the result.
 func (k *failoverWriter) startJob(ctx context.Context, rf int) chan func() error {
 	done := make(chan func() error, 1)
 	load := !k.loaded
@@ -142,7 +142,7 @@ func (k *failoverWriter) startJob(ctx context.Context, rf int) chan func() error
 	return done
 }
 
-// merge adds the descriptions that were read from the topic, so that they are not written again.
+// merge adds the descriptions of failovers that were read from the backup topic, so that they are not written again.
 func (k *failoverWriter) merge(stored Failovers) {
 	for _, s := range slices.Concat(slices.Collect(maps.Values(stored))...) {
 		if own := k.pending[s.key()]; own == nil || own.End < 0 || s.End >= 0 {
@@ -158,11 +158,13 @@ func (k *failoverWriter) updateAll() {
 	k.View.Each(func(p *ledger.Partition) { k.update(p.Topic, p.Partition, p) })
 }
 
-// update brings a partition's descriptions up to date with p, its newest snapshot from the ledger. p is nil if the partition's state was
-// deleted from the ledger.
+// update brings the descriptions of a partition's failovers up to date with p, the partition's newest data from the ledger. p is nil if the
+// partition's state was deleted from the ledger.
 func (k *failoverWriter) update(topic string, partition int32, p *ledger.Partition) {
 	if p != nil && p.Record == nil {
-		return // The partition's state is lost or unreadable. The descriptions are kept, because they may be all that is left.
+		// The partition's state in the ledger is lost or unreadable. The descriptions of its failovers are kept, because they may be the
+		// only way to rebuild the state.
+		return
 	}
 	if was, ok := k.ids[topic]; ok && (p == nil || p.Record.TopicID != was) {
 		k.failovers.drop(partitionID{was, partition}, k.pending)
@@ -183,14 +185,14 @@ func (k *failoverWriter) update(topic string, partition int32, p *ledger.Partiti
 	}
 }
 
-// isDetached reports whether a topic is detached so that Lockstep no longer serves it. A rebuild of the ledger must not restore the old
-// offsets of such a topic.
+// isDetached reports whether a topic is detached, and Lockstep no longer translates its offsets. A rebuild of the ledger must not restore
+// the former offsets of such a topic.
 func (k *failoverWriter) isDetached(topic string) bool {
 	d := k.View.Detachment(topic)
 	return d.Step == ledger.Detached && !d.KeepsOffsets()
 }
 
-// updateDetached updates the descriptions of the topics that were detached or attached again since the last check.
+// updateDetached updates the failovers' descriptions for each topic that was detached or attached again since the last check.
 func (k *failoverWriter) updateDetached() {
 	if !k.View.AnyDetached() && len(k.detached) == 0 {
 		return

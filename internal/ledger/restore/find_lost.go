@@ -22,11 +22,11 @@ var lossCheckNote = ledger.Declare[lossCheck]("survey", ledger.PerLedger, "0aff3
 
 const ledgerNoteID = "ledger"
 
-// lossCheck is the ledger entry which confirms that the cluster has been searched for topics of an earlier, lost ledger, and that all such
-// topics are marked as lost. It spares later starts of Lockstep the search.
+// lossCheck is the ledger entry which confirms that the cluster has been searched for topics of an earlier, lost ledger. All topics that
+// were found are marked as lost. With this entry, Lockstep need not repeat the search when it restarts.
 type lossCheck struct {
-	// Marks holds the end offsets of the ledger's partitions after the lost partitions were marked. A reader must read up to these offsets,
-	// because it may get this note before those entries.
+	// Marks holds the end offsets of the ledger's partitions after the lost partitions were marked as lost. An instance must read the
+	// ledger up to these offsets, because it may read the lossCheck before the entries that mark the partitions.
 	Marks [ledger.Partitions]int64 `json:"marks"`
 	// Deleted is the sum of the log start offsets of the ledger's partitions. It grows only if retention or DeleteRecords removes entries.
 	Deleted int64 `json:"deleted"`
@@ -36,7 +36,8 @@ type lossCheck struct {
 // returns their topics. It searches the destination only once in a ledger's life, and again after entries were deleted from the ledger.
 // remembered holds the entries of the earlier ledger, if this process has read that ledger.
 //
-// Unless it fails first, MarkLost calls safe as soon as the proxy may serve clients from s.View.
+// MarkLost calls safe as soon as the proxy may serve clients from s.View, the instance's copy of the ledger. If MarkLost fails before then,
+// safe is not called.
 func (s Destination) MarkLost(ctx context.Context, remembered []ledger.Entry, safe func()) (lost []string, err error) {
 	if err := s.View.WaitForAll(ctx, [ledger.Partitions]int64{}); err != nil {
 		return nil, err
@@ -139,8 +140,8 @@ func Lost(ctx context.Context, cl *kgo.Client, view *ledger.View) (topics []stri
 	return slices.Compact(topics), err
 }
 
-// The search first samples a partition at its two ends (fewPlaces). But mirrored batches may also lie between records that clients wrote.
-// So once any topic shows that a ledger was lost, partitions are sampled at manyPlaces offsets.
+// The search for a lost ledger's topics first samples each partition at its two ends (fewPlaces). But mirrored batches may also lie between
+// records that clients wrote. So once any topic shows that a ledger was lost, partitions are sampled at manyPlaces offsets.
 const fewPlaces, manyPlaces = 2, 16
 
 // findLost returns the partitions that were mirrored but have no entry in the ledger, sorted by topic. There are four signs that a
@@ -193,8 +194,8 @@ func findLost(ctx context.Context, cl *kgo.Client, view *ledger.View, remembered
 		var doubtful []*brokerLog
 		for i, name := range names {
 			// by[i] holds the topic's lost partitions. It is already set if the first pass has found any.
-			undecidedWithoutRecord := by[i] == nil && hasOnlyLostEntries(view, name)
-			if undecidedWithoutRecord && (wasMirrored[name] || view.HasTopic(name)) {
+			undecidedWithoutState := by[i] == nil && hasOnlyLostEntries(view, name)
+			if undecidedWithoutState && (wasMirrored[name] || view.HasTopic(name)) {
 				// The topic was mirrored: either wasMirrored says so, or an earlier search has marked some of its partitions as lost. The
 				// ledger has no other entries for the topic, so all its partitions are lost, and none needs to be read.
 				by[i] = logs[name]
@@ -230,8 +231,8 @@ func hasOnlyLostEntries(view *ledger.View, topic string) bool {
 }
 
 // lostPartitions returns the partitions of one topic that were mirrored but have no ledger entry. whole means that the ledger has no state
-// for any of the topic's partitions, and then one mirrored batch makes all partitions count as lost. Otherwise each partition needs its own
-// evidence, because partitions may have been added after a failover.
+// for any of the topic's partitions. In that case, a single mirrored batch makes all partitions count as lost. Otherwise each partition
+// needs its own evidence, because partitions may have been added after a failover.
 func lostPartitions(logs []*brokerLog, samples map[*brokerLog]*stampSample, failovers Failovers, whole bool) (lost []*brokerLog, unread error) {
 	for _, l := range logs {
 		switch s := samples[l]; {
@@ -252,7 +253,7 @@ func lostPartitions(logs []*brokerLog, samples map[*brokerLog]*stampSample, fail
 }
 
 // topicsWithRaisedEpochs returns the topics in which a group has committed a leader epoch so high that only a failover explains it. Such an
-// epoch is the last evidence of mirroring when no mirrored batch and no description of a failover is left.
+// epoch shows that a topic was mirrored, even when its mirrored batches and the descriptions of its failovers are gone.
 func topicsWithRaisedEpochs(ctx context.Context, cl *kgo.Client, topics kadm.TopicDetails) (map[string]bool, error) {
 	adm := kadm.NewClient(cl)
 	out := map[string]bool{}

@@ -23,8 +23,9 @@ type stampSample struct {
 }
 
 const (
-	// maxParallelSamples is how many partitions are sampled at the same time. Clients wait for the first search, and each small Fetch
-	// response contains a batch of only one partition. So many requests must share a round trip.
+	// maxParallelSamples is how many partitions are sampled at the same time. The number is high, because clients wait during the first
+	// search for a lost ledger's topics. A small Fetch response contains a batch of only one partition, so many requests must be in flight
+	// together.
 	maxParallelSamples = 256
 	// A broker always sends whole batches, and a connection to a distant broker carries only one TCP window per round trip. So the search
 	// opens one connection to each broker for every partitionsPerConnection partitions, up to maxConnections.

@@ -35,8 +35,8 @@ type RebuildResult struct {
 }
 
 // Rebuild reconstructs the ledger state of each lost partition in the topics, if the partition's log contains enough evidence. It reads
-// each log from the last described failover on. A partition that was still being mirrored is restored as PAUSED, because only a comparison
-// can show that the source's topic is still the same.
+// each log from the latest failover that has a stored description. A partition that was still being mirrored is restored as PAUSED, because
+// only a comparison with the source can show that the source's topic is still the same.
 //
 // With asIs, Rebuild reads no logs, and gives the lost partitions the brokers' own offsets. If the ledger has no other state for a topic,
 // that topic becomes an ordinary topic.
@@ -139,7 +139,7 @@ func (out *RebuildResult) addTopic(view *ledger.View, parts []*lostPartition, fr
 	if len(parts) == 0 {
 		return
 	}
-	// A partition to which Lockstep has never written gets its state from the topic's other partitions.
+	// If Lockstep has never written to a partition, the topic's other partitions determine that partition's state.
 	var stopped, mirrored bool
 	observe := func(l *epoch.Log) {
 		native := l.Open() != nil && l.Open().Kind == epoch.Native
@@ -206,7 +206,8 @@ func (x *lostPartition) buildState(from TopicOrigin, othersStopped bool) *ledger
 		r.Lineage = rand.Text()
 		r.State = epoch.StatePaused
 	}
-	// It is no longer known whether hidden batches follow visible batches in the log. So a compacted topic will be copied again (H1).
+	// The lost ledger showed whether hidden batches follow visible batches in the log. Without that knowledge, a compacted topic must be
+	// copied again (H1).
 	r.Desired = r.State
 	r.Plain = true
 	return r

@@ -34,8 +34,8 @@ import (
 // moveNote holds the topic that the ledger was moved from. The note's id is ledgerNoteID.
 var moveNote = ledger.Declare[moveOrigin]("move", ledger.PerLedger, "3fb7bb4")
 
-// moveOrigin is the ledger entry that holds the id of the former topic from which the ledger is copied when its topic is renamed. It shows
-// that the new topic is a copy, and not an independent ledger.
+// moveOrigin is the ledger entry that is written when the ledger is copied to a topic with a new name. It holds the former topic's id, and
+// so shows that the new topic is a copy and not an independent ledger.
 type moveOrigin struct {
 	From ledger.ID `json:"from"`
 }
@@ -45,8 +45,8 @@ type moveOrigin struct {
 type Mover struct {
 	Destination []kgo.Opt
 	Replicas    int // as for ledger.EnsureTopic
-	// Release is this program's version, in the form of an instance's Version. All running instances must have this release, because other
-	// releases would not notice the move.
+	// Release is this program's version, in the same format as an instance's Version. All running instances must have this release, because
+	// other releases would not notice that the ledger is being moved.
 	Release string
 	// WaitTimeout limits the wait for the instances to stop using the former topic.
 	WaitTimeout time.Duration
@@ -85,14 +85,14 @@ func (m *Mover) Move(ctx context.Context) (done bool, err error) {
 	if former.Err != nil {
 		return false, fmt.Errorf("look up topic %s: %w", former.Name, former.Err)
 	}
-	if lacks := brokerprobe.Lacking(former.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationDelete); lacks != "" {
+	if lacks := brokerprobe.MissingRights(former.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationDelete); lacks != "" {
 		return false, fmt.Errorf("the user lacks %s on topic %s: grant that", lacks, former.Name)
 	}
 	if err := ledger.EnsureNamed(ctx, adm, ledger.Topic, len(former.Partitions[0].Replicas)); err != nil {
 		return false, err
 	}
 	created := ledger.DescribeTopic(ctx, adm, ledger.Topic, 0)
-	if lacks := brokerprobe.Lacking(created.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lacks != "" {
+	if lacks := brokerprobe.MissingRights(created.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite); lacks != "" {
 		return false, fmt.Errorf("the user lacks %s on topic %s: grant that", lacks, ledger.Topic)
 	}
 	if err := m.withViews(ctx, func(ctx context.Context) error { return m.copy(ctx, ledger.ID(former.ID)) }); err != nil {
@@ -139,7 +139,7 @@ func (m *Mover) withViews(ctx context.Context, f func(context.Context) error) (e
 
 func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 	if begun, _ := moveNote.Get(m.to, ledgerNoteID); begun == nil || begun.From != from {
-		// No note shows that the new topic is a copy of the former topic, so the new topic must be empty.
+		// No ledger entry shows that the new topic is a copy of the former topic, so the new topic must be empty.
 		for n := range int32(ledger.Partitions) {
 			if m.to.Position(n) > 0 {
 				return fmt.Errorf("%s is a ledger of its own, and no copy of %s. "+
@@ -170,7 +170,7 @@ func (m *Mover) copy(ctx context.Context, from ledger.ID) error {
 	}
 	m.Progress("copying it to " + ledger.Topic)
 	// Both ledger topics are written with the same transactional ids. So acquiring the new topic's partitions fences the instances that
-	// write the former topic, and also any other move.
+	// write the former topic. It also fences any other `lockstep ledger move` that is running.
 	if err := inParallel(ctx, make([]struct{}, ledger.Partitions), func(ctx context.Context, n int, _ struct{}) error {
 		return m.writer.Acquire(ctx, int32(n))
 	}); err != nil {

@@ -22,8 +22,8 @@ type logReplay struct {
 	spans        []epoch.Span
 	ranges       []epochRange   // the visible records found so far
 	lastFailover *epoch.Opening // the latest failover, or nil
-	base         *epoch.Log     // the offset mapping in the description of lastFailover, if the description has one
-	gen          int16          // the latest generation, or -1
+	base         *epoch.Log     // the offset mapping that was stored with lastFailover, or nil
+	gen          int16          // the latest number of a mirrored range of the log (generation), or -1
 
 	next        int64 // the broker's offset after the last batch
 	visiblePEnd int64
@@ -33,11 +33,14 @@ type logReplay struct {
 	// The next four fields describe the log after the last visible batch.
 	removed   bool  // the brokers have removed batches
 	writeLost bool  // a batch's header shows that an earlier write was lost
-	unstamped bool  // a mirrored span contains batches that the mirror has not written
+	unstamped bool  // a mirrored range of the log contains batches that the mirror has not written
 	hiddenAt  int64 // the lowest source offset of a hidden batch that reaches beyond the visible end, or -1
 
-	offsetsAssumed bool   // The first span is assumed to have the brokers' own offsets, although its first batches are gone.
-	doubt          string // doubt describes a problem that only the leader epoch history of a later failover could resolve.
+	// offsetsAssumed means that the log's first range is assumed to have the brokers' own offsets, although its first batches are gone.
+	offsetsAssumed bool
+	// doubt says why the records found so far may not belong to one history. Only the leader epoch history of a later failover can clear
+	// the doubt.
+	doubt string
 }
 
 // epochRange is a range of offsets that clients see, in which all records have the same leader epoch. The rebuild of a lost ledger derives
@@ -54,8 +57,8 @@ var (
 
 func newLogReplay() *logReplay { return &logReplay{gen: -1, hiddenAt: -1} }
 
-// resume makes the replay start at the newest span of a failover's description. The earlier part of the log needs no evidence, because the
-// description was copied from the ledger.
+// resume makes the replay start at the newest range of the log that the failover's description d contains. The earlier part of the log
+// needs no checking, because the description was copied from the ledger.
 func (r *logReplay) resume(d *Failover) {
 	l := &d.Log
 	s := l.Open()
@@ -107,7 +110,8 @@ func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 		r.addVisible(b, b.P, b.PEpoch)
 	case !b.Stamped && s != nil && s.Kind == epoch.Native:
 		if r.base != nil && b.PEpoch < r.base.NativeEpoch() {
-			break // The batch is left over from a replica's outdated end of the log.
+			// The batch has a leader epoch from before the failover, so it is left over from an outdated replica, and is skipped.
+			break
 		}
 		r.addVisible(b, b.P-s.PStart+s.VStart, b.PEpoch+s.Bump)
 	case !b.Stamped:
@@ -121,8 +125,8 @@ func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 	case r.gen < 0 || isLaterGeneration(b.Gen, r.gen):
 		return r.beginGeneration(b)
 	case s.Kind == epoch.Native && r.beginsAfterDeletion(s, b):
-		// A mirrored batch follows a failover, and the batches before it are gone. A detach by an earlier release may have rewritten the
-		// log, deleted the original and opened another span for clients' writes. Nothing in the log shows that span's offsets.
+		// A mirrored batch follows a failover, and the batches before it are gone. An earlier release's detach may have rewritten the log,
+		// deleted the original, and let clients write again. The log doesn't show which offsets clients saw for those writes.
 		return errNoDescription
 	default:
 		r.continueGeneration(b)
@@ -130,8 +134,10 @@ func (r *logReplay) add(b epoch.Batch, failover *epoch.Opening) error {
 	return nil
 }
 
-// beginsAfterDeletion reports whether three things are true: b belongs to the latest generation, the brokers have removed the batches
-// before b, and the newest span s has had no visible record.
+// beginsAfterDeletion reports whether three things are true:
+//   - b belongs to the latest mirrored range of the log (generation).
+//   - The brokers have removed the batches before b.
+//   - s, the newest range of the log, has had no visible record.
 func (r *logReplay) beginsAfterDeletion(s *epoch.Span, b epoch.Batch) bool {
 	return r.removed && b.Gen == r.gen && r.end() == s.VStart
 }
@@ -155,14 +161,15 @@ func (r *logReplay) addVisible(b epoch.Batch, v int64, e int32) {
 	r.hiddenAt = -1
 }
 
-// continueGeneration processes a mirrored batch that doesn't begin a new generation. It applies the same rules as epoch.Walker.
+// continueGeneration processes a mirrored batch that doesn't begin a new mirrored range of the log (generation). It applies the same rules
+// as epoch.Walker.
 func (r *logReplay) continueGeneration(b epoch.Batch) {
 	s := r.openSpan()
 	hole := b.V - r.chainEnd
 	ofOpenSpan := s.Kind == epoch.Mirrored && s.Gen == b.Gen && s.PEpoch == b.PEpoch
-	// A batch can be visible only if it was written for the newest span, with that span's generation and broker leader epoch. A batch below
-	// chainEnd, the end of the previous visible batch, is a duplicate. Each batch's header states the size of the hole before the batch. If
-	// the real hole has another size, a write was lost, and all later batches of the span are hidden (H2).
+	// A batch can be visible only if it was written for the newest range of the log, under the broker's leader epoch of that range. A batch
+	// below chainEnd, the end of the previous visible batch, is a duplicate. Each batch's header states the size of the hole before the
+	// batch. If the real hole has another size, a write was lost, and all later batches of the range are hidden (H2).
 	if ofOpenSpan && hole >= 0 && !r.writeLost {
 		r.writeLost = !r.removed && min(hole, int64(epoch.HoleMore)) != int64(b.Hole)
 		if !r.writeLost {
@@ -175,7 +182,7 @@ func (r *logReplay) continueGeneration(b epoch.Batch) {
 	}
 }
 
-// beginGeneration processes the first batch of a new generation, which opens a mirrored span.
+// beginGeneration processes the first batch of a new mirrored range of the log (generation), and opens that range.
 func (r *logReplay) beginGeneration(b epoch.Batch) error {
 	v := b.V - int64(b.Hole)
 	end := r.end()
@@ -225,17 +232,17 @@ func (r *logReplay) applyFailover(b epoch.Batch, o *epoch.Opening) error {
 	return nil
 }
 
-// beginSpan opens the span s, and drops all records that clients would see at or above the start of s.
+// beginSpan opens s as the newest range of the log. It drops all records that clients would see at or above the start of s.
 func (r *logReplay) beginSpan(s epoch.Span) error {
 	switch {
 	case s.VStart > r.end() && (r.unstamped || r.offsetsAssumed):
-		// The span begins above the known records, so unknown records may lie in between. Clients have written batches whose offsets no
-		// failover's description explains. These batches lie in a mirrored span (unstamped), or at the log's start after earlier batches
-		// were removed (offsetsAssumed).
+		// The new range begins above the known records, so other visible records may lie in between. Clients have written batches, but no
+		// stored description of a failover gives their offsets. These batches lie either in a mirrored range (unstamped), or at the start
+		// of a log whose first batches are gone (offsetsAssumed).
 		return errNoDescription
 	case r.offsetsAssumed && s.VStart <= r.ranges[0].v:
-		// The span would hide all records found so far. But their offsets were only assumed to be the brokers' own, and at their true
-		// offsets the records may still be visible.
+		// The new range would hide all records found so far. But their offsets were only assumed to be the brokers' own. At their true
+		// offsets, the records may still be visible.
 		return errNoDescription
 	}
 
@@ -256,13 +263,13 @@ func (r *logReplay) beginSpan(s epoch.Span) error {
 	return nil
 }
 
-// unknownMargin is added to the generation and to the leader epoch of a rebuilt log that was still being mirrored. The margin is needed
-// because the replay can't detect increases that left no batch.
+// unknownMargin is a safety margin for a rebuilt partition that was still being mirrored. It is added to the leader epoch, and to the
+// number of the newest mirrored range (generation). Both may have risen without leaving a batch in the log.
 const unknownMargin = 100
 
-// result returns the rebuilt offset mapping of a partition whose log ends at the broker's offset pEnd, under the leader epoch pe. The
-// mapping is nil if Lockstep has never written to the partition. If the partition was failed over, the newest span is a native span, for
-// clients' writes.
+// result returns the rebuilt offset mapping. pEnd is the broker's end offset of the log, and pe is the broker's leader epoch. The mapping
+// is nil if Lockstep has never written to the partition. If the partition was failed over, the mapping ends with a range for clients'
+// writes.
 func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	s := r.openSpan()
 	switch {
@@ -301,8 +308,8 @@ func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	}
 	l.MaxEpoch = max(l.MaxEpoch, l.Chain.Newest())
 	l.Bump = max(l.Bump, l.MaxEpoch) + unknownMargin
-	// Open an empty span with a new generation. It hides any delayed writes that may still land, and shows readers that gaps below it come
-	// from the log cleaner.
+	// Open a new, empty mirrored range at the end of the log. This hides any delayed writes that may still land. It also shows readers that
+	// gaps below the range come from the log cleaner.
 	l, err := l.Cut(r.end(), pEnd, pe, (r.gen+unknownMargin)&epoch.MaxGeneration)
 	if err != nil {
 		return nil, err
@@ -310,8 +317,8 @@ func (r *logReplay) result(pEnd int64, pe int32) (*epoch.Log, error) {
 	return l.WithLiveEnd(r.visiblePEnd), nil
 }
 
-// onlyRemoved reports whether the newest span s has had no visible batch, although the log's end pEnd lies above all batches that were
-// read.
+// onlyRemoved reports whether the brokers have removed the batches of s, the newest range of the log. That is so if s has had no visible
+// batch, and the log's end pEnd lies above all batches that were read.
 func (r *logReplay) onlyRemoved(s *epoch.Span, pEnd int64) bool {
 	return r.visiblePEnd == s.PStart && r.next < pEnd
 }

@@ -156,7 +156,8 @@ func latestEntries(ctx context.Context, cl *kgo.Client, topic string) (all [][]l
 // readBytes is the size of a fetch when a whole log is read.
 const readBytes = 4 << 20
 
-// isLaterGeneration reports whether the span number (generation) a was assigned after b. Generations wrap around.
+// isLaterGeneration reports whether generation a was assigned after b. A generation is the number of a mirrored range of the log, and wraps
+// around.
 func isLaterGeneration(a, b int16) bool {
 	d := (a - b) & 0x7fff
 	return d > 0 && d < 0x4000

@@ -102,7 +102,7 @@ func hasOwnKeys(source any) bool {
 	case p.RoleARN != "":
 		return true // The profile names a role of its own.
 	case p.Source != nil:
-		// The profile has a source_profile but no role. The SDK would use that other profile, which may lead to the machine's role.
+		// The profile has a source_profile but no role. The SDK would use the source profile, which may fall back to the machine's role.
 		return false
 	}
 	return p.Credentials.HasKeys() || p.CredentialProcess != ""

@@ -25,7 +25,7 @@ const (
 // After a failure, the cache backs off before it contacts the issuer again, however many connections want to log in.
 type credentialCache[T any] struct {
 	maxAge     time.Duration // if not 0, the credential is renewed after this time at the latest
-	turn       chan struct{} // a lock that guards the fields below
+	lock       chan struct{} // guards the fields below; a channel, so that a context can end the wait for the lock
 	credential T
 	expiry     time.Time // when the credential expires
 	next       time.Time // when to renew the credential, or to retry after a failure
@@ -34,7 +34,7 @@ type credentialCache[T any] struct {
 }
 
 func newCredentialCache[T any](maxAge time.Duration) *credentialCache[T] {
-	return &credentialCache[T]{maxAge: maxAge, turn: make(chan struct{}, 1)}
+	return &credentialCache[T]{maxAge: maxAge, lock: make(chan struct{}, 1)}
 }
 
 // issuer is a function that obtains a new credential, such as an OAuth token, for a [credentialCache]. It also returns the credential's
@@ -44,8 +44,8 @@ type issuer[T any] func(context.Context) (T, time.Time, error)
 // get returns a valid credential, and renews it first if that is due.
 func (r *credentialCache[T]) get(ctx context.Context, issue issuer[T]) (none T, _ error) {
 	select {
-	case r.turn <- struct{}{}:
-		defer func() { <-r.turn }()
+	case r.lock <- struct{}{}:
+		defer func() { <-r.lock }()
 	case <-ctx.Done():
 		return none, fmt.Errorf("wait for new credentials: %w", ctx.Err())
 	}
@@ -58,12 +58,12 @@ func (r *credentialCache[T]) get(ctx context.Context, issue issuer[T]) (none T, 
 	return none, r.err
 }
 
-// renew requests a new credential from the issuer. The caller must hold r.turn.
+// renew requests a new credential from the issuer. The caller must hold r.lock.
 func (r *credentialCache[T]) renew(ctx context.Context, issue issuer[T]) {
-	asked := time.Now()
+	requested := time.Now()
 	limited, cancel := context.WithTimeout(ctx, endpointTimeout)
 	defer cancel()
-	have, ends, err := issue(limited)
+	credential, expiry, err := issue(limited)
 	r.err = err
 	if err != nil {
 		if !errors.Is(ctx.Err(), context.Canceled) { // a cancellation is not the issuer's fault, so it causes no back-off
@@ -73,15 +73,15 @@ func (r *credentialCache[T]) renew(ctx context.Context, issue issuer[T]) {
 		return
 	}
 	life := unknownLife
-	if !ends.IsZero() {
-		life = ends.Sub(asked)
+	if !expiry.IsZero() {
+		life = expiry.Sub(requested)
 	}
 	use := min(life/5*4, life-minRemainingLife)
 	if r.maxAge > 0 {
 		use = min(use, r.maxAge)
 	}
-	r.credential = have
-	r.expiry = asked.Add(life)
-	r.next = asked.Add(use)
+	r.credential = credential
+	r.expiry = requested.Add(life)
+	r.next = requested.Add(use)
 	r.wait = 0
 }

@@ -25,7 +25,7 @@ import (
 const ticketMaxAge = 5 * time.Minute
 
 // kerberos implements the SASL mechanism GSSAPI (RFC 4752) for logins at brokers. The logins at all brokers share one ticket-granting
-// ticket, so that a wrong key is rarely tried and doesn't lock the account.
+// ticket. So a wrong key is rarely presented to the KDC, which might otherwise lock the account.
 type kerberos struct {
 	kdc
 	granting *credentialCache[ticket]
@@ -101,13 +101,13 @@ func awaitTicket(ctx context.Context, fetch func() (ticket, error)) (ticket, tim
 	}()
 	select {
 	case r := <-done:
-		return r.ticket, r.ends, r.err
+		return r.ticket, r.expiry, r.err
 	case <-ctx.Done():
 		return ticket{}, time.Time{}, fmt.Errorf("the KDC does not answer: %w", ctx.Err())
 	}
 }
 
-// firstToken returns the token that presents the ticket (RFC 4121, 4.1).
+// firstToken returns the first SASL message of a Kerberos login, which presents the ticket to the broker (RFC 4121, 4.1).
 func (t ticket) firstToken() ([]byte, error) {
 	const (
 		mechanism = "\x06\x09\x2a\x86\x48\x86\xf7\x12\x01\x02\x02" // the object id of Kerberos 5

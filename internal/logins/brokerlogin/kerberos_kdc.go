@@ -23,8 +23,8 @@ import (
 )
 
 // kdc is a client that obtains Kerberos tickets from the key distribution centre for one principal. It rereads krb5.conf and the keytab or
-// ticket cache each time, so these files can change without a restart. It doesn't use gokrb5's own sessions, which never reread the files,
-// and which renew tickets in goroutines that Lockstep can't control.
+// ticket cache each time, so these files can change without a restart. gokrb5's own sessions are not used, because they never reread the
+// files, and renew tickets in goroutines that Lockstep can't control.
 type kdc struct {
 	principal string
 	config.Kerberos
@@ -34,7 +34,7 @@ type kdc struct {
 type ticket struct {
 	messages.Ticket
 	key    types.EncryptionKey
-	ends   time.Time
+	expiry time.Time
 	client types.PrincipalName
 	realm  string // the client's realm
 }
@@ -83,7 +83,8 @@ func (k kdc) settings() (conf *krb5conf.Config, me ticket, err error) {
 	return conf, me, withUnread(conf, err)
 }
 
-// withUnread adds to err the files that krb5.conf includes and that could not be read, because a missing setting may be in those files.
+// withUnread adds to err the errors of any unreadable files that krb5.conf includes. A setting that appears to be missing may be in those
+// files.
 func withUnread(conf *krb5conf.Config, err error) error {
 	if err == nil || len(conf.Unread) == 0 {
 		return err
@@ -103,11 +104,11 @@ func (k kdc) readKeytab(me ticket) (*keytab.Keytab, error) {
 		return nil, fmt.Errorf("%s: %s is no keytab, or is damaged", key, k.KeytabFile)
 	}
 	for _, e := range keys.Entries {
-		if e.Principal.String() == me.holder() {
+		if e.Principal.String() == me.clientName() {
 			return keys, nil
 		}
 	}
-	return nil, fmt.Errorf("%s: %s has no key of %s: compare sasl.username with the output of klist -k", key, k.KeytabFile, me.holder())
+	return nil, fmt.Errorf("%s: %s has no key of %s: compare sasl.username with the output of klist -k", key, k.KeytabFile, me.clientName())
 }
 
 // readTicketCache returns the ticket-granting ticket from the ticket cache file.
@@ -122,17 +123,17 @@ func (k kdc) readTicketCache(me ticket) (ticket, error) {
 		return me, fmt.Errorf("%s: %s is no ticket cache, or is damaged", key, k.TicketCacheFile)
 	}
 	entry, ok := cache.GetEntry(grantingService(me.realm))
-	// The cache must have a ticket-granting ticket that belongs to the configured principal, and that can be decoded.
+	// The cache must have a ticket-granting ticket of the configured principal, and the ticket must be decodable.
 	ours := ok && cache.GetClientPrincipalName().Equal(me.client) && cache.GetClientRealm() == me.realm
 	if !ours || me.Unmarshal(entry.Ticket) != nil {
-		return me, fmt.Errorf("%s: %s has no ticket of %s: get one with kinit", key, k.TicketCacheFile, me.holder())
+		return me, fmt.Errorf("%s: %s has no ticket of %s: get one with kinit", key, k.TicketCacheFile, me.clientName())
 	}
 	me.key = entry.Key
-	me.ends = entry.EndTime
+	me.expiry = entry.EndTime
 	return me, nil
 }
 
-func (t ticket) holder() string { return t.client.PrincipalNameString() + "@" + t.realm }
+func (t ticket) clientName() string { return t.client.PrincipalNameString() + "@" + t.realm }
 
 func grantingService(realm string) types.PrincipalName {
 	return types.NewPrincipalName(nametype.KRB_NT_SRV_INST, "krbtgt/"+realm)
@@ -152,7 +153,7 @@ func (k kdc) logIn() (ticket, error) {
 	}
 	if k.KeytabFile == "" {
 		me, err = k.readTicketCache(me)
-		if err == nil && time.Now().After(me.ends) {
+		if err == nil && time.Now().After(me.expiry) {
 			err = fmt.Errorf("sasl.kerberos.ticket_cache_file: the ticket in %s has expired: get a new one with kinit, or use a keytab",
 				k.TicketCacheFile)
 		}
@@ -171,7 +172,7 @@ func (k kdc) logIn() (ticket, error) {
 	rep, err := newKDCClient(me, keys, conf.Config).ASExchange(me.realm, req, 0)
 	if err != nil {
 		return me, fmt.Errorf("the KDC gave %s no ticket (is it reachable, is the keytab current, do the clocks agree?): %w",
-			me.holder(), withUnread(conf, err))
+			me.clientName(), withUnread(conf, err))
 	}
 	return me.with(rep.KDCRepFields), nil
 }
@@ -199,7 +200,7 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 	_, host, _ := strings.Cut(name.PrincipalNameString(), "/")
 	realm = cmp.Or(realm, conf.RealmOf(host), t.realm)
 	cl := newKDCClient(t, keytab.New(), conf.Config)
-	defer cl.Destroy() // ends the gokrb5 session that a referral starts
+	defer cl.Destroy() // ends the session that gokrb5 starts if the KDC refers the request to another realm
 	exchange := func(name types.PrincipalName, at string) error {
 		_, rep, err := cl.TGSREQGenerateAndExchange(name, at, t.Ticket, t.key, false)
 		if err != nil {
@@ -222,6 +223,6 @@ func (k kdc) ticketFor(service string, t ticket) (ticket, error) {
 func (t ticket) with(rep messages.KDCRepFields) ticket {
 	t.Ticket = rep.Ticket
 	t.key = rep.DecryptedEncPart.Key
-	t.ends = rep.DecryptedEncPart.EndTime
+	t.expiry = rep.DecryptedEncPart.EndTime
 	return t
 }

@@ -40,13 +40,13 @@ func (e *tokenEndpoint) validate() error {
 func (e *tokenEndpoint) token(ctx context.Context) (string, error) { return e.get(ctx, e.issue) }
 
 func (e *tokenEndpoint) issue(ctx context.Context) (string, time.Time, error) {
-	asked := time.Now()
+	requested := time.Now()
 	t, err := e.fetchToken(ctx)
 	switch {
 	case err != nil:
 	case !isToken(t.AccessToken):
 		err = fmt.Errorf("sasl.oauth.token_url: what %s answered %w", e.host(), errToken)
-	case !t.Expiry.IsZero() && !t.Expiry.After(asked):
+	case !t.Expiry.IsZero() && !t.Expiry.After(requested):
 		err = fmt.Errorf("sasl.oauth.token_url: the token that %s answered has expired: compare the clocks", e.host())
 	default:
 		return t.AccessToken, t.Expiry, nil
@@ -54,7 +54,7 @@ func (e *tokenEndpoint) issue(ctx context.Context) (string, time.Time, error) {
 	return "", time.Time{}, err
 }
 
-// host returns the endpoint's host for messages. The path and query may hold secrets.
+// host returns the endpoint's host, for use in messages. Messages omit the URL's path and query, which may hold secrets.
 func (e *tokenEndpoint) host() string {
 	u, err := url.Parse(e.o.TokenURL)
 	if err != nil {
@@ -126,7 +126,7 @@ func redactOAuthError(err error) error {
 		return fmt.Errorf("HTTP status %s: %s", status, what)
 	}
 	var ue *url.Error
-	if errors.As(err, &ue) { // the text of a url.Error contains the whole URL
+	if errors.As(err, &ue) { // drop the url.Error, whose text contains the whole URL, which may hold secrets
 		return ue.Err
 	}
 	return err

@@ -23,7 +23,7 @@ import (
 // (AU-01).
 func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	var m sasl.Mechanism
-	var try func() error
+	var validate func() error
 	password := (&ownPassword{of: s}).read
 	switch s.Mechanism {
 	case "":
@@ -33,7 +33,7 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 			p, err := password()
 			return plain.Auth{User: s.Username, Pass: p}, err
 		})
-		try = func() error {
+		validate = func() error {
 			_, err := password()
 			return err
 		}
@@ -46,19 +46,19 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 		if s.Mechanism == "SCRAM-SHA-512" {
 			m = scram.Sha512(login)
 		}
-		try = func() error {
+		validate = func() error {
 			_, err := password()
 			return err
 		}
 	case "OAUTHBEARER":
 		token := func(context.Context) (string, error) { return tokenFile(s.OAuth.TokenFile) }
-		try = func() error {
+		validate = func() error {
 			_, err := token(context.Background())
 			return err
 		}
 		if s.OAuth.TokenURL != "" {
 			e := newTokenEndpoint(s.OAuth)
-			token, try = e.token, e.validate
+			token, validate = e.token, e.validate
 		}
 		m = oauth.Oauth(func(ctx context.Context) (oauth.Auth, error) {
 			t, err := token(ctx)
@@ -67,21 +67,21 @@ func Mechanism(s config.SASL) (sasl.Mechanism, error) {
 	case "AWS_MSK_IAM":
 		if s.AWS.CredentialsFile == "" {
 			c := newAWSChain(s.AWS.Profile)
-			m, try = c, c.validate
+			m, validate = c, c.validate
 			break
 		}
 		m = aws.ManagedStreamingIAM(func(context.Context) (aws.Auth, error) { return awsKeys(s.AWS) })
-		try = func() error {
+		validate = func() error {
 			_, err := awsKeys(s.AWS)
 			return err
 		}
 	case "GSSAPI":
 		k := newKerberos(s)
-		m, try = k, k.validate
+		m, validate = k, k.validate
 	default:
 		return nil, fmt.Errorf("sasl.mechanism %q is not supported", s.Mechanism)
 	}
-	if err := try(); err != nil {
+	if err := validate(); err != nil {
 		return nil, err
 	}
 	return m, nil
@@ -106,8 +106,8 @@ func secret(key, file, env string) (string, error) {
 }
 
 // ownPassword reads the SASL password of Lockstep's own user at a cluster, and remembers the last password that it could read. That
-// password stays in use while the file is being written or is unusable, because only the brokers can revoke a password. The instance's
-// check of its own files reports an unusable file.
+// password stays in use while the password file is being written or is unusable, because only the brokers can revoke a password. A separate
+// check of the instance's files reports an unusable file.
 type ownPassword struct {
 	of   config.SASL
 	last atomic.Pointer[string]

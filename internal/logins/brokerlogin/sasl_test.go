@@ -301,7 +301,7 @@ func TestEndpointRefuses(t *testing.T) {
 	// Who gives up waiting says nothing of the endpoint.
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	e.turn <- struct{}{}
+	e.lock <- struct{}{}
 	_, err = e.token(ctx)
 	require.ErrorIs(t, err, context.Canceled)
 }
@@ -519,7 +519,7 @@ func TestNoLoginStorm(t *testing.T) {
 		for range 20 {
 			l.mu.Lock()
 			l.next = time.Now()
-			clear(l.open)
+			clear(l.inProgress)
 			l.mu.Unlock()
 			require.ErrorContains(t, dial(t.Context()), "nobody gets in")
 		}
@@ -532,6 +532,6 @@ func TestNoLoginStorm(t *testing.T) {
 		accept.Store(true)
 		require.NoError(t, dial(t.Context()))
 		require.Zero(t, many(t.Context(), 20))
-		require.Empty(t, l.open)
+		require.Empty(t, l.inProgress)
 	})
 }

@@ -12,8 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config"
 )
 
-// These are the limits for logins on behalf of clients. After a switch, thousands of one user's clients may log in at once. The outcome of
-// each such login is reported to the throttle, so the timeout can be long, and a slow login is not mistaken for a refusal.
+// These are the limits for logins on behalf of clients. After a switch, thousands of one user's clients may log in at once. These logins
+// always report their outcome to the [loginThrottle], so no timeout is needed to detect a refusal. The timeout can therefore be long enough
+// for slow logins.
 const (
 	userLoginsAtOnce = 256
 	userLoginTimeout = endpointTimeout + 5*time.Second
@@ -66,8 +67,8 @@ func SCRAMHash(mechanism string) scram.HashGeneratorFcn {
 	return nil
 }
 
-// cachingSCRAM is a SASL SCRAM mechanism for logins at brokers that caches the keys derived from the password. franz-go's SCRAM spends
-// milliseconds on deriving the keys again at each login.
+// cachingSCRAM is a SASL SCRAM mechanism for logins at brokers. It caches the keys that it derives from the password. franz-go's SCRAM
+// spends milliseconds on deriving the keys again at each login.
 type cachingSCRAM struct {
 	name   string
 	client *scram.Client

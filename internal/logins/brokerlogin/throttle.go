@@ -33,7 +33,7 @@ type loginThrottle struct {
 	queue ctxsync.Lock
 
 	mu                  sync.Mutex
-	open                map[*loginAttempt]time.Time // logins in progress, with their start times
+	inProgress          map[*loginAttempt]time.Time // logins in progress, with their start times
 	lastAccepted        bool                        // the last login that ended was accepted
 	consecutiveRefusals int
 	next                time.Time     // the earliest time for the next login
@@ -42,7 +42,7 @@ type loginThrottle struct {
 }
 
 func newLoginThrottle(m sasl.Mechanism, atOnce int, timeout time.Duration) *loginThrottle {
-	return &loginThrottle{Mechanism: m, atOnce: atOnce, timeout: timeout, open: map[*loginAttempt]time.Time{}, ended: make(chan struct{})}
+	return &loginThrottle{Mechanism: m, atOnce: atOnce, timeout: timeout, inProgress: map[*loginAttempt]time.Time{}, ended: make(chan struct{})}
 }
 
 // BackoffError is the error of a SASL login that was not attempted, because Lockstep is backing off after the previous login was refused.
@@ -113,9 +113,9 @@ func (l *loginThrottle) admit(ctx context.Context) (*loginAttempt, error) {
 			l.mu.Unlock()
 			return nil, err
 		}
-		if most := 1 + b2i(l.lastAccepted)*(l.atOnce-1); len(l.open) < most {
+		if most := 1 + b2i(l.lastAccepted)*(l.atOnce-1); len(l.inProgress) < most {
 			in := &loginAttempt{throttle: l}
-			l.open[in] = now
+			l.inProgress[in] = now
 			l.mu.Unlock()
 			return in, nil
 		}
@@ -143,11 +143,11 @@ func b2i(b bool) int {
 // expireOverdue treats the logins that have timed out as refused. It returns the start time of the oldest remaining login.
 func (l *loginThrottle) expireOverdue(now time.Time) (oldest time.Time) {
 	oldest = now
-	for in, began := range l.open {
+	for in, began := range l.inProgress {
 		switch {
 		case now.Sub(began) >= l.timeout:
 			l.end(in)
-			// an earlier refusal's error is kept until a login is accepted
+			// if an earlier login was refused, keep that error, which applies until a login is accepted
 			l.backOff(now, cmp.Or[error](l.lastErr, unfinishedError{l.timeout}))
 		case began.Before(oldest):
 			oldest = began
@@ -156,12 +156,12 @@ func (l *loginThrottle) expireOverdue(now time.Time) (oldest time.Time) {
 	return oldest
 }
 
-// end removes a login and reports whether it was still open.
+// end removes a login from the logins in progress, and reports whether it was still among them.
 func (l *loginThrottle) end(in *loginAttempt) bool {
-	if _, ok := l.open[in]; !ok {
+	if _, ok := l.inProgress[in]; !ok {
 		return false
 	}
-	delete(l.open, in)
+	delete(l.inProgress, in)
 	close(l.ended)
 	l.ended = make(chan struct{})
 	return true
@@ -207,7 +207,7 @@ func (in *loginAttempt) Failed(err error, refused bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.end(in)
-	if refused { // even if the login has timed out, so that the broker's error replaces the unfinishedError
+	if refused { // back off even if the login has already timed out, so that the broker's error replaces the unfinishedError
 		l.backOff(time.Now(), err)
 	}
 }

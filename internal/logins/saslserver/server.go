@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// MaxFrame is the size limit for a frame from a client that has not logged in yet. It allows for services whose password is a signed token
-// of a few kilobytes.
+// MaxFrame is the size limit for a frame from a client that has not logged in yet. The limit is this high because some services use a
+// signed token of a few kilobytes as the password.
 const MaxFrame = 16 << 10
 
 // IsSASL reports whether a request belongs to a login.
@@ -42,8 +42,8 @@ func (s *Server) Begun() bool { return s.exchange != nil }
 // Headerless reports whether the client sends its SASL messages without a request header, as it does after version 0 of the handshake.
 func (s *Server) Headerless() bool { return s.headerless }
 
-// ChangesPassword reports whether a frame is the first SASL message of a user whose password is being changed, and who therefore has two
-// passwords. It doesn't change the Server, and doesn't block.
+// ChangesPassword reports whether a frame is the first SASL message of a user who has two passwords. A user has two passwords while the
+// password is being changed. ChangesPassword doesn't modify the Server, and doesn't block.
 func (s *Server) ChangesPassword(frame []byte) bool {
 	if !s.Begun() {
 		return false

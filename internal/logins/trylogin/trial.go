@@ -17,14 +17,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Trial describes a test of one client's login at the cluster that the client would move to in a switch. It identifies the login, and holds
-// the addresses and TLS settings with which the client would be connected to that cluster.
+// Trial describes a test of one client's login at the other cluster, to find out before a switch whether the login would work there. It
+// identifies the login, and holds the addresses and TLS settings for the connection to that cluster.
 type Trial struct {
 	Key       needs.Key
 	Client    needs.ExampleClient
 	Bootstrap []string
-	// OwnPort is true if the client would use a different port from Lockstep's own connections. It is then unknown whether that port
-	// requires SASL.
+	// OwnPort is true if the client would be connected to a different broker port from the one that Lockstep itself uses. It is then
+	// unknown whether the client's port requires SASL.
 	OwnPort bool
 	Dial    func(ctx context.Context, network, addr string) (net.Conn, error)
 	TLS     func() (func(addr string) *tls.Config, error) // may block

@@ -23,9 +23,10 @@ const (
 	afterRefusal = 5 * time.Minute
 	afterUnknown = time.Minute
 
-	atOnce      = 8 // the limit on concurrent trials started by Repeat
-	queueLimit  = 30 * time.Second
-	divertLimit = 5 * time.Second // the client waits while its login is diverted
+	atOnce     = 8 // the limit on concurrent login tests started by Repeat
+	queueLimit = 30 * time.Second
+	// divertLimit is the timeout of a login that is diverted to the other cluster. The client waits meanwhile.
+	divertLimit = 5 * time.Second
 )
 
 // Scheduler runs one proxy's tests of clients' logins at the other cluster, and limits how often each login is tested. It is safe for
@@ -36,30 +37,30 @@ type Scheduler struct {
 	slots chan struct{}
 
 	mu         sync.Mutex
-	next       map[needs.Key]time.Time // when each login's next trial is due
+	next       map[needs.Key]time.Time // when each login may be tested again
 	swept      time.Time
-	diversions map[needs.Key]*diversion // nil unless an operator has requested trials
+	diversions map[needs.Key]*diversion // nil unless an operator has requested tests of logins
 	// open counts the calls of Open that await their Close. An operator's request can arrive through either cluster's ledger, so two
 	// requests may overlap.
 	open int
 }
 
-// diversion tracks the plan to redirect one real SCRAM login of a user to the other cluster, to test the credentials there. It exists only
-// while an operator's request for such tests is active, between [Scheduler.Open] and [Scheduler.Close].
+// diversion is the state of an operator's test of one user's SCRAM credentials at the other cluster. A SCRAM login can't be replayed, so
+// one real login of the user is redirected to that cluster. A diversion exists only between [Scheduler.Open] and [Scheduler.Close].
 type diversion struct {
-	wanted time.Time
-	begun  bool
+	requestedAt time.Time
+	begun       bool
 	// clients has the clients whose login the cluster in use has accepted. Only their logins are diverted. Any other client may have a
-	// different password, so its result would not apply to these clients.
+	// different password, so a test with its login would show nothing about the accepted clients.
 	clients map[clients.Client]bool
 }
 
-// New returns a Scheduler that stores its results in table. spawn starts and owns the goroutine of each trial.
+// New returns a Scheduler that stores its results in table. spawn starts and owns the goroutine of each login test.
 func New(table *needs.Table, spawn func(func(context.Context)) bool) *Scheduler {
 	return &Scheduler{table: table, spawn: spawn, slots: make(chan struct{}, atOnce), next: map[needs.Key]time.Time{}}
 }
 
-// Due reports whether a trial of the login is due, so that Repeat would run it.
+// Due reports whether the login is due to be tested, so that Repeat would test it.
 func (ts *Scheduler) Due(k needs.Key) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -97,8 +98,8 @@ func (ts *Scheduler) storeResult(k needs.Key, c needs.ExampleClient, refusal str
 	ts.table.Note(k, c, nil)
 }
 
-// Repeat sends a client's token to the other cluster, if a trial of the login is due. It wipes the token in any case. Without a token, the
-// trial ends after the handshake.
+// Repeat tests a client's login at the other cluster with the client's SASL token, if such a test is due. It wipes the token from memory in
+// any case. Without a token, the test ends after the handshake.
 func (ts *Scheduler) Repeat(t Trial, token []byte) {
 	if !ts.tryBegin(t.Key) || !ts.spawn(func(ctx context.Context) {
 		defer clear(token)
@@ -118,15 +119,16 @@ func (ts *Scheduler) Repeat(t Trial, token []byte) {
 	}
 }
 
-// Withhold stores the result that a login is not tested, because its secret would be less well protected on the connection to the other
-// cluster.
+// Withhold stores in the table that a login is deliberately not tested. It is for a login whose secret would be less well protected on the
+// connection to the other cluster.
 func (ts *Scheduler) Withhold(t Trial) {
 	if ts.tryBegin(t.Key) {
 		ts.storeResult(t.Key, t.Client, needs.Withheld)
 	}
 }
 
-// Open makes every trial due, and allows SCRAM logins to be diverted to the other cluster until Close is called.
+// Open makes the tests of all logins due at once. It also allows SCRAM logins to be diverted to the other cluster as a test, until Close is
+// called.
 func (ts *Scheduler) Open() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -145,9 +147,9 @@ func (ts *Scheduler) Close() {
 	}
 }
 
-// RequestDiversion registers a client that is logged in, so that its next login is diverted to the other cluster. It returns false if
-// diversions are not allowed or no trial is due. It also returns false if the trial has already begun, or was last requested less than
-// pause ago.
+// RequestDiversion registers a client that is logged in, so that its next login is diverted to the other cluster as a test. It returns
+// false if diversions are not allowed or no test is due. It also returns false if the test has already begun, or was already requested
+// within the duration pause.
 func (ts *Scheduler) RequestDiversion(k needs.Key, c clients.Client, pause time.Duration) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -160,14 +162,14 @@ func (ts *Scheduler) RequestDiversion(k needs.Key, c clients.Client, pause time.
 		ts.diversions[k] = r
 	}
 	r.clients[c] = true
-	if r.begun || time.Since(r.wanted) < pause {
+	if r.begun || time.Since(r.requestedAt) < pause {
 		return false
 	}
-	r.wanted = time.Now()
+	r.requestedAt = time.Now()
 	return true
 }
 
-// ShouldDivert reports whether a client's login is to be diverted to the other cluster, as a trial.
+// ShouldDivert reports whether a client's login is to be diverted to the other cluster, to test the credentials there.
 func (ts *Scheduler) ShouldDivert(k needs.Key, c clients.Client) bool {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
@@ -175,8 +177,8 @@ func (ts *Scheduler) ShouldDivert(k needs.Key, c clients.Client) bool {
 	return r != nil && !r.begun && r.clients[c]
 }
 
-// Divert relays the client's two SCRAM messages to the other cluster, and passes the broker's challenge back between them. If Divert
-// returns true, end is called when the trial is over.
+// Divert tests a SCRAM login by relaying the client's two messages to the other cluster. It passes the broker's response to the first
+// message to the function challenge. If Divert returns true, end is called when the test is over.
 func (ts *Scheduler) Divert(t Trial, tokens <-chan []byte, challenge func([]byte), end func()) bool {
 	return ts.tryBegin(t.Key) && ts.spawn(func(ctx context.Context) {
 		defer end()

@@ -29,8 +29,9 @@ import (
 
 const dialLimit = 3 * time.Second
 
-// route holds the settings with which one listener's clients are connected to one cluster's brokers, such as the port and TLS. Test logins
-// use these settings to connect in the same way. As for real clients, Lockstep's own certificate is never presented.
+// route holds the settings, such as the port and TLS, with which Lockstep connects one listener's clients to one cluster's brokers. Test
+// logins use these settings to connect in the same way. Lockstep's own certificate is never presented, neither for real clients nor in
+// tests.
 type route struct {
 	needs.Route
 	side       epoch.Side
@@ -38,7 +39,8 @@ type route struct {
 	bootstrap  []string
 	dialer     *kconn.Dialer
 	protection tlsconf.Protection
-	safe       bool // safe is true if this route protects a client's password as well as the client's connection to Lockstep does.
+	// safe is true if a client's password is at least as well protected on this route as between the client and Lockstep.
+	safe bool
 
 	brokers     atomic.Pointer[[]string] // the brokers' addresses, as the last tryPort found them
 	lastReached atomic.Pointer[string]   // the last address to which a connection succeeded
@@ -107,7 +109,7 @@ func (w *route) dial(ctx context.Context, addr string) (*kconn.Conn, error) {
 	return c, err
 }
 
-// connect connects to any broker. It begins with the address that last worked, so that one dead address does not slow down every trial.
+// connect connects to any broker. It begins with the address that last worked, so that one dead address does not slow down every test.
 func (w *route) connect(ctx context.Context) (c *kconn.Conn, err error) {
 	addrs, first := w.bootstrap, 0
 	if more := w.brokers.Load(); more != nil {
@@ -134,8 +136,8 @@ func (w *route) probe(ctx context.Context, addr string) error {
 	return err
 }
 
-// tryPort tests whether each broker accepts connections on the route's port. A broker that doesn't respond to Lockstep's own client either
-// is down. Such a broker is ignored, because its failure shows nothing about the port.
+// tryPort tests whether each broker accepts connections on the route's port. If a broker doesn't respond to Lockstep's own client either,
+// the broker is down. Such a broker is ignored, because its failure shows nothing about the port.
 func (w *route) tryPort(ctx context.Context, own *kgo.Client) result {
 	meta, err := ask.Topics(ctx, own)
 	if err != nil {
@@ -154,10 +156,10 @@ func (w *route) tryPort(ctx context.Context, own *kgo.Client) result {
 	var wg sync.WaitGroup
 	for i, b := range meta.Brokers {
 		wg.Go(func() {
-			var shut error
+			var probeErr error
 			for range 2 { // try twice, because a broker may start between the probe and the ApiVersions request
-				shut = w.probe(ctx, addrs[i])
-				if shut == nil {
+				probeErr = w.probe(ctx, addrs[i])
+				if probeErr == nil {
 					results[i].state = needs.Accepted
 					return
 				}
@@ -165,7 +167,7 @@ func (w *route) tryPort(ctx context.Context, own *kgo.Client) result {
 					return
 				}
 			}
-			results[i] = failed(shut)
+			results[i] = failed(probeErr)
 		})
 	}
 	wg.Wait()

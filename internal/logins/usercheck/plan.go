@@ -15,11 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/logins/users"
 )
 
-// These are the pauses before a task's next trial. After repeated failures or unknown outcomes, the pause doubles from its initial value up
-// to its maximum.
+// These are the pauses before a login or a port is tested again. After repeated failures or unknown outcomes, the pause doubles from its
+// initial value up to its maximum.
 const (
 	afterSuccess = time.Hour
-	// If no client was seen with the login, the pause after failures instead doubles from maxAfterFailure up to afterSuccess.
+	// These two apply to a login that real clients have used. For any other login, the pause after failures doubles from maxAfterFailure up
+	// to afterSuccess.
 	afterFailure, maxAfterFailure = time.Minute, 5 * time.Minute
 	afterUnknown, maxAfterUnknown = 2 * time.Second, 30 * time.Second
 	portInterval                  = 15 * time.Second
@@ -27,25 +28,25 @@ const (
 )
 
 // task is one test that is repeated periodically, with its latest result and the time at which it is due again. It tests either a user's
-// login at a cluster, or whether the brokers accept connections on a port. If clients of the user were seen, the task connects as they do.
-// Otherwise it succeeds if any plausible way to connect works.
+// login at a cluster, or whether the brokers accept connections on a port. If the fronts have seen clients of the user, the task connects
+// as these clients do. Otherwise the task succeeds if any plausible way to connect works.
 type task struct {
 	user           *users.User // nil if the task tests a port
 	attempts       []attempt
-	seenLogins     []needs.Login // the logins seen from real clients that this task tests
+	seenLogins     []needs.Login // the real clients' logins that this task reproduces
 	soleForAccount bool          // no other task uses this task's account
 
 	result
 	due            time.Time
-	begun, tried   time.Time // the start times of the last trial, and of the last finished trial
+	begun, tried   time.Time // when the last test run began, and when the last finished test run began
 	clientFailedAt time.Time // when a login with the account last failed for a real client
-	repeats        int       // how many times in a row the last trial's state has been repeated
+	repeats        int       // how many test runs in a row have ended in the same state as the run before
 	last           needs.State
 	running        bool
 }
 
-// taskKey identifies a periodic login test by its user, cluster and login method, so that the test keeps its result when the list of tests
-// is rebuilt. The method (attempt) is zero if no client of the user was seen.
+// taskKey identifies a periodic login test by its user, cluster and login method. With this key, a test keeps its result when the list of
+// tests is rebuilt. The method (attempt) is zero if the fronts have seen no client of the user.
 type taskKey struct {
 	id   users.ID
 	side epoch.Side
@@ -63,7 +64,7 @@ func (t *task) account() *users.Account {
 	return t.user.Accounts[t.route().side]
 }
 
-// storeResult stores a trial's result, and schedules the next trial. If the cluster did not respond, the previous result is kept.
+// storeResult stores the result of one test run, and schedules the next run. If the cluster did not respond, the previous result is kept.
 func (t *task) storeResult(r result, now time.Time) {
 	t.repeats++
 	if r.state != t.last {
@@ -124,7 +125,7 @@ func (r *scheduler) plan(table *users.Table, seenLogins map[needs.Login]bool) {
 			if !w.Swap {
 				a.mechanism = l.Mechanism
 			}
-			if w.Swap || a.mechanism != "" { // only a front can test a login by certificate that is not swapped
+			if w.Swap || a.mechanism != "" { // skip a login by certificate that is not swapped, because only a front can test it
 				t := add(u, taskKey{u.ID, w.side, a}, a)
 				t.seenLogins = append(t.seenLogins, l)
 			}
@@ -133,12 +134,13 @@ func (r *scheduler) plan(table *users.Table, seenLogins map[needs.Login]bool) {
 	for side := range epoch.Side(2) {
 		attempts := r.guessAttempts(side)
 		for _, u := range table.All() {
-			// Skip a user whose clients were seen, because the tasks above test their real logins. Also skip the user if there is no route
-			// to test: attempts is empty if no listener that swaps logins has an address at this cluster.
+			// Skip a user whose clients the fronts have seen, because the tasks above test their real logins. Also skip the user if
+			// attempts is empty, which means that no listener that swaps logins has an address at this cluster.
 			if seen[u] || len(attempts) == 0 {
 				continue
 			}
-			// A user with only a certificate can be tried only where logins are swapped, because Lockstep lacks the client's key.
+			// A user with only a certificate can be tested only at a cluster where logins are swapped, because Lockstep lacks the client's
+			// private key.
 			if u.Username != "" || (u.Subject != "" && attempts[0].Swap) {
 				add(u, taskKey{id: u.ID, side: side}, attempts...)
 			}
@@ -159,8 +161,9 @@ func compareLogins(a, b needs.Login) int {
 		cmp.Compare(a.Mechanism, b.Mechanism), a.Listener-b.Listener)
 }
 
-// guessAttempts returns the login methods to test at a cluster for a user whose clients have not been seen. It omits a route if another
-// route is better protected. The user's clients might never use the weaker route, so no secret is sent over it.
+// guessAttempts returns the login methods to test at a cluster for a user whose clients the fronts have not seen. It omits a listener's
+// route to the cluster if another listener's route is better protected. The user's clients might never use the weaker route, so no secret
+// is sent over it.
 func (p *Checker) guessAttempts(side epoch.Side) (attempts []attempt) {
 	var routes []*route
 	for _, both := range p.routes {
@@ -183,8 +186,8 @@ func (p *Checker) guessAttempts(side epoch.Side) (attempts []attempt) {
 	return attempts
 }
 
-// outrankedBy reports whether o, another route to the same cluster, should be tested instead of w, because o is the better guess or is
-// better protected.
+// outrankedBy reports whether o, another route to the same cluster, should be tested instead of w. A route that swaps logins is preferred
+// as the better guess. Otherwise the better protected route is preferred.
 func (w *route) outrankedBy(o *route) bool {
 	switch {
 	case o.Swap != w.Swap:

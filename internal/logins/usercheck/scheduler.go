@@ -15,8 +15,8 @@ import (
 
 const (
 	stepInterval = time.Second
-	// atOnce is how many trials each queue starts at each step of the scheduler. A trial that is still running at the next step no longer
-	// counts, so hanging trials don't delay other trials. trialLimit still bounds the number of hanging trials.
+	// atOnce is how many tests each queue runs concurrently. A test that is still running at the scheduler's next step no longer counts
+	// towards this limit, so hanging tests don't delay other tests. The timeout trialLimit still bounds the number of hanging tests.
 	atOnce     = 8
 	trialLimit = 12 * time.Second
 )
@@ -39,17 +39,18 @@ func (t *task) queueKey() queueKey {
 // and publishes their results. Only the goroutine of [Checker.Run] or [Checker.Once] uses it.
 type scheduler struct {
 	*Checker
-	table         *users.Table
-	seenLogins    map[needs.Login]bool
-	ports         []*task
-	tasks         []*task // first the ports, then the users whose clients were seen, then the other users
-	byKey         map[taskKey]*task
-	missing       []needs.Login
-	lastOutcomeAt map[*users.Account]time.Time // the time of each account's last login outcome that has been processed
+	table      *users.Table
+	seenLogins map[needs.Login]bool
+	ports      []*task
+	tasks      []*task // first the tasks for ports, then for users whose clients the fronts have seen, then for the other users
+	byKey      map[taskKey]*task
+	missing    []needs.Login
+	// for each account, the time of the last login whose outcome the scheduler has processed
+	lastOutcomeAt map[*users.Account]time.Time
 
 	next  needs.LoginReport
-	stale bool // the field next lacks a new result, and must be rebuilt
-	// request is the time of the operator's last request for new trials, by the requester's clock. requestSeenAt is when the scheduler
+	stale bool // a result has changed, so the report in the field next must be rebuilt
+	// request is the time of the operator's last request to repeat all tests, by the requester's clock. requestSeenAt is when the scheduler
 	// noticed that request, by the local clock.
 	request, requestSeenAt time.Time
 }
@@ -133,7 +134,8 @@ func (r *scheduler) work(ctx context.Context, once bool) {
 		case e := <-ends:
 			r.end(e, time.Now())
 			if e.got.state != needs.Pending && !e.begun.Before(stepped) {
-				// after an unknown outcome, wait for the next step, to limit the rate of trials at a dead cluster
+				// Start the queue's next test at once. After an unknown outcome, that test waits for the next step instead, to limit the
+				// rate of tests at a dead cluster.
 				begin(e.queueKey())
 			}
 			running--
@@ -150,13 +152,13 @@ func (r *scheduler) unfinished(stepped time.Time, running int) bool {
 	case stepped.IsZero():
 		return true // The first step, which plans the tasks, is still to come.
 	case running > 0:
-		return true // Trials are under way.
+		return true // Tests are under way.
 	}
-	return slices.ContainsFunc(r.tasks, r.needsTrial) // A login or a port may still be waiting for its trial.
+	return slices.ContainsFunc(r.tasks, r.needsTrial) // A login or a port may still be waiting for its test.
 }
 
-// try runs one trial of a task. It runs outside the scheduler's goroutine, so it reads only the task's fields that don't change during a
-// trial.
+// try runs a task's test once. It runs outside the scheduler's goroutine, so it reads only the task's fields that don't change during a
+// test.
 func (p *Checker) try(ctx context.Context, t *task) result {
 	ctx, cancel := context.WithTimeout(ctx, trialLimit)
 	defer cancel()
@@ -169,7 +171,8 @@ func (p *Checker) try(ctx context.Context, t *task) result {
 func (r *scheduler) end(e finishedTrial, now time.Time) {
 	before := r.reportedResult(e.task)
 	if e.account() != nil && e.got.state == needs.Failed {
-		// rotate the attempts, because the back-off after the first attempt's refusal may have blocked the others
+		// Begin with a different login method next time. A refusal of the first method starts a back-off, which may have kept the other
+		// methods from being tested.
 		e.attempts = slices.Concat(e.attempts[1:], e.attempts[:1])
 	}
 	e.running = false
@@ -181,13 +184,15 @@ func (r *scheduler) end(e finishedTrial, now time.Time) {
 	r.stale = r.stale || r.reportedResult(e.task) != before
 }
 
-// needsTrial reports whether a task has had no trial since the scheduler started, or since the operator's last request for new trials.
+// needsTrial reports whether a task has not been tested since the scheduler started, or since the operator's last request to repeat all
+// tests.
 func (r *scheduler) needsTrial(t *task) bool {
 	return r.o.Own[t.route().side] != nil && (t.tried.IsZero() || t.tried.Before(r.requestSeenAt))
 }
 
-// reportedResult returns the result to publish for a task. A success from before the operator's last request is reported as pending. The
-// reason is that with many users, the check that waits for new results may end before all trials have been repeated.
+// reportedResult returns the result to publish for a task. If the operator has requested new tests, a success from before that request is
+// reported as pending. With many users, the operator's check may stop waiting before all tests have been repeated, and it must not rely on
+// old successes.
 func (r *scheduler) reportedResult(t *task) result {
 	if t.state == needs.Accepted && t.tried.Before(r.requestSeenAt) {
 		return result{state: needs.Pending}
@@ -198,26 +203,26 @@ func (r *scheduler) reportedResult(t *task) result {
 // dueQueues sorts the tasks that are due into their queues. The tasks for which needsTrial is true come first, and then the tasks that have
 // waited longest.
 func (r *scheduler) dueQueues(now time.Time, once bool) map[queueKey][]*task {
-	var owed, others []*task
+	var untested, others []*task
 	for _, t := range r.tasks {
 		switch {
 		case t.running:
 		case r.needsTrial(t):
-			owed = append(owed, t)
+			untested = append(untested, t)
 		case !once && !t.tried.IsZero() && !now.Before(t.due):
 			others = append(others, t)
 		}
 	}
 	slices.SortStableFunc(others, func(a, b *task) int { return a.due.Compare(b.due) })
 	queues := map[queueKey][]*task{}
-	for _, t := range append(owed, others...) {
+	for _, t := range append(untested, others...) {
 		queues[t.queueKey()] = append(queues[t.queueKey()], t)
 	}
 	return queues
 }
 
-// refresh updates the tasks and the published results from everything other than trials: the users file, the logins that fronts have seen,
-// the operator's request, and the outcomes of real clients' logins.
+// refresh updates the tasks and the published results. It reads the users file, the logins that fronts have seen, the operator's request to
+// repeat all tests, and the outcomes of real clients' logins.
 func (r *scheduler) refresh(now time.Time, seen []needs.Observations) {
 	table := r.o.Users.Table()
 	seenLogins := map[needs.Login]bool{}
@@ -234,8 +239,8 @@ func (r *scheduler) refresh(now time.Time, seen []needs.Observations) {
 		r.plan(table, seenLogins)
 		r.stale = true
 	}
-	if asked := *r.recheckRequested.Load(); !asked.Equal(r.request) {
-		r.request = asked
+	if requested := *r.recheckRequested.Load(); !requested.Equal(r.request) {
+		r.request = requested
 		r.requestSeenAt = now
 		r.stale = true
 	}
@@ -248,7 +253,8 @@ func (r *scheduler) refresh(now time.Time, seen []needs.Observations) {
 }
 
 // sampleClientLogins updates the tasks from the outcomes of the logins that the proxy has made for real clients. An outcome doesn't show
-// which route the login used. So if several tasks share an account, an outcome only makes their next trials due earlier.
+// through which listener the client came. So if several tasks test the same account, an outcome doesn't change their results, and only
+// makes their next tests due earlier.
 func (r *scheduler) sampleClientLogins(now time.Time) {
 	for _, t := range r.tasks {
 		a := t.account()
@@ -260,7 +266,7 @@ func (r *scheduler) sampleClientLogins(now time.Time) {
 			r.stale = true
 		}
 		if t.state == needs.Accepted && now.Sub(t.begun) >= afterFailure && a.BrokeOffSince(t.begun) {
-			t.due = now // a connection broke during a login, and only a trial can show why
+			t.due = now // a connection broke during a real client's login, and only a test can show why
 		}
 		last := a.Last()
 		got := result{state: needs.Accepted}

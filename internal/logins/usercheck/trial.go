@@ -29,15 +29,15 @@ type result struct {
 	why   string
 }
 
-// unoffered is the state of a trial in which the broker did not offer the SASL mechanism, so no secret was sent. Any other result for the
-// same login is more informative.
+// unoffered is the state of a login test in which the broker did not offer the SASL mechanism, so no secret was sent. Any other result for
+// the same login is more informative.
 const unoffered needs.State = "unoffered"
 
 func failed(err error) result  { return result{needs.Failed, errorText(err)} }
 func pending(err error) result { return result{needs.Pending, errorText(err)} }
 
-// noise matches the parts to remove from an error message: phrases that the report contains anyway, and local ports, which would make the
-// text of each failure different.
+// noise matches the parts to remove from an error message. These are phrases that the report contains anyway, and local ports, which would
+// make the text of each failure different.
 var noise = regexp.MustCompile(`^credentials not accepted: |; check the credentials under sasl|\S+:\d+->`)
 
 func errorText(err error) string {
@@ -51,7 +51,8 @@ func errorText(err error) string {
 	}, string(text[:min(len(text), longest)]))
 }
 
-// firstOf goes through states in order, and returns the first result that has such a state. If there is none, it returns a pending result.
+// firstOf returns the first result that has the first of the given states. If there is none, it tries the next state, and so on. If no
+// result has any of the states, it returns a pending result.
 func firstOf(results []result, states ...needs.State) result {
 	for _, s := range states {
 		if i := slices.IndexFunc(results, func(r result) bool { return r.state == s }); i >= 0 {
@@ -73,12 +74,12 @@ func (w *route) logIn(ctx context.Context, a *users.Account) result {
 	}
 	defer c.Close()
 	b := c.Broker()
-	broke := error(nil)
+	connErr := error(nil)
 	closed := "the broker closes the connection"
 	request := b.Request
 	b.Request = func(ctx context.Context, q kmsg.Request) (r kmsg.Response, _ error) {
-		r, broke = request(ctx, q)
-		return r, broke
+		r, connErr = request(ctx, q)
+		return r, connErr
 	}
 	_, err = a.LogIn(ctx, b)
 	if a.Mechanism() == "" {
@@ -89,16 +90,16 @@ func (w *route) logIn(ctx context.Context, a *users.Account) result {
 		}
 		closed += ", as it does if it demands SASL"
 	}
-	switch held, _ := errors.AsType[*brokerlogin.BackoffError](err); {
-	case held != nil && held.In < trialLimit/2 && backoff.Sleep(ctx, held.In+100*time.Millisecond):
-		// wait slightly longer, because In is rounded
+	switch backingOff, _ := errors.AsType[*brokerlogin.BackoffError](err); {
+	case backingOff != nil && backingOff.In < trialLimit/2 && backoff.Sleep(ctx, backingOff.In+100*time.Millisecond):
+		// the extra 100 ms are needed because the back-off's remaining time is rounded
 		return w.logIn(ctx, a)
 	case err == nil:
 		return result{state: needs.Accepted}
-	case errors.Is(broke, kconn.ErrClosed) && w.probe(ctx, b.Addr) == nil:
+	case errors.Is(connErr, kconn.ErrClosed) && w.probe(ctx, b.Addr) == nil:
 		// the broker is still up, so it closed the connection to refuse the login
 		return result{needs.Failed, closed}
-	case broke != nil, held != nil, errors.Is(ctx.Err(), context.Canceled):
+	case connErr != nil, backingOff != nil, errors.Is(ctx.Err(), context.Canceled):
 		return pending(err)
 	case errors.Is(err, kerr.IllegalSaslState):
 		return result{unoffered, "the listener there takes no SASL login"}
@@ -133,12 +134,12 @@ func (a attempt) try(ctx context.Context, u *users.User) result {
 	}
 	switch {
 	case !a.safe:
-		// Skip the trial. It would send the user's own password to the broker with less protection than the password has between the
-		// clients and Lockstep.
+		// Skip the test. It would send the user's own password to the broker with less protection than the password has between the clients
+		// and Lockstep.
 		return result{state: needs.Unsafe}
 	case a.guessed && a.mechanism == "PLAIN" && a.protection < tlsconf.Verified:
-		// PLAIN would reveal the password to a broker whose certificate is not verified. No client was seen to take that risk: they may
-		// all use SCRAM, which never sends the password itself.
+		// Skip the test, because PLAIN would reveal the password to a broker whose certificate is not verified. No real client is known to
+		// take that risk. The user's clients may all use SCRAM, which never sends the password itself.
 		return result{state: needs.Unsafe}
 	}
 

@@ -36,8 +36,8 @@ type Options struct {
 	Seen func(now time.Time) []needs.Observations
 }
 
-// Checker tests whether each user in the users file can log in at both clusters, and whether the brokers accept connections on the ports
-// that are configured for clients. It is safe for concurrent use. A nil Checker has nothing to test.
+// Checker tests whether each user in the users file can log in at both clusters. It also tests whether the brokers accept connections on
+// the ports that are configured for clients. It is safe for concurrent use. A nil Checker has nothing to test.
 type Checker struct {
 	// Files has the TLS files that the Checker uses. The caller should watch them for changes.
 	Files []tlsconf.Reloader
@@ -83,7 +83,8 @@ func (p *Checker) Report() *needs.LoginReport {
 	return p.report.Load()
 }
 
-// Recheck requests a new trial of every login and port. When all these trials have finished, the report contains the time requested.
+// Recheck makes the Checker test every login and port again. The parameter is the time of the operator's request. When all these tests have
+// finished, the report contains that time.
 func (p *Checker) Recheck(requested time.Time) {
 	if p != nil {
 		p.recheckRequested.Store(&requested)

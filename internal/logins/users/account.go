@@ -72,10 +72,10 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 	if a.mechanism == nil {
 		return 0, nil
 	}
-	request, broke := b.Request, error(nil)
+	request, connErr := b.Request, error(nil)
 	b.Request = func(ctx context.Context, q kmsg.Request) (r kmsg.Response, _ error) {
-		r, broke = request(ctx, q)
-		if broke != nil {
+		r, connErr = request(ctx, q)
+		if connErr != nil {
 			return nil, errConnectionEnded
 		}
 		if no, ok := r.(*kmsg.SASLAuthenticateResponse); ok && no.ErrorCode != 0 {
@@ -84,9 +84,9 @@ func (a *Account) LogIn(ctx context.Context, b kconn.Broker) (life time.Duration
 		return r, nil
 	}
 	life, err = b.LogIn(ctx, a.mechanism)
-	if broke != nil {
+	if connErr != nil {
 		a.brokeOff.Store(new(time.Now()))
-		return 0, broke
+		return 0, connErr
 	}
 	if !errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, new(*brokerlogin.BackoffError)) {
 		a.last.Store(&Outcome{At: time.Now(), Err: err})

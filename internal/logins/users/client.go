@@ -8,7 +8,7 @@ import (
 )
 
 // Client is the verified identity of one client connection: the user, and the password or certificate with which the connection
-// authenticated. It is used to check after a reload of the users file whether the connection may stay open. It is immutable.
+// authenticated. After a reload of the users file, it is used to check whether the connection may stay open. It is immutable.
 type Client struct {
 	*User
 	password  *password // nil if the client authenticated with a certificate
@@ -34,8 +34,8 @@ func (c *Client) In(later *Table) (*Client, error) {
 	return now, nil
 }
 
-// KeepsAccount checks whether a login that Lockstep has made for u at one cluster is still valid under later, the user's entry after a
-// reload. It returns an error if the account has become unusable, or if the entry now has a different account.
+// KeepsAccount checks whether Lockstep's login for u at one cluster is still valid after a reload of the users file. The parameter later is
+// the user's reloaded entry. KeepsAccount returns an error if the account has become unusable, or if the entry now has a different account.
 //
 // A new secret for the same account is not an error, because no client has authenticated with the account's old secret. The next login uses
 // the new secret.

@@ -66,8 +66,8 @@ func (f *Files) Broken() error {
 	return f.Table().broken
 }
 
-// paths returns the users files that are being watched. It doesn't evaluate the glob pattern again, because the pattern also matches
-// nothing while the folder can't be listed. Only a failed read of a file shows that the file is deleted.
+// paths returns the users files that are being watched. It doesn't evaluate the glob pattern again, because a folder that can't be listed
+// would then look as if its files were deleted. Only reading a file can show that the file is deleted.
 func (f *Files) paths() (paths []string) {
 	for k := range f.watcher.files {
 		if k.kind == usersFile {

@@ -40,7 +40,8 @@ func identityOf(s config.SASL) identity {
 		}
 		return identity{s.Mechanism, absolute(s.AWS.CredentialsFile), cmp.Or(profile, "default")}
 	}
-	return identity{name: s.Username} // no mechanism, because brokers give a user name the same rights with any mechanism
+	// the identity omits the mechanism, because brokers give a user name the same rights with any mechanism
+	return identity{name: s.Username}
 }
 
 // fileEntry is one user's entry as it is written in a users file, together with the file's path.
@@ -70,8 +71,8 @@ type parsedFile struct {
 }
 
 // tableBuilder builds a new [Table] of users from the users files, at startup or at a reload. A mistake affects only its own file or entry.
-// A file that can't be parsed keeps its previous entries, and a changed entry that is unusable keeps its previous form. The password files
-// of such entries are still watched.
+// If a file can't be parsed, its previous entries are kept. If a changed entry is unusable, its previous form is kept. The password files
+// of the kept entries are still watched.
 type tableBuilder struct {
 	*Table
 	config   *config.Config
@@ -172,7 +173,8 @@ func (r *tableBuilder) addAll(entries []fileEntry) {
 	r.all = slices.DeleteFunc(users, func(u *User) bool { return u == nil })
 }
 
-// previousUser returns the user that the same file defined for this entry in the previous table, or nil.
+// previousUser returns the entry's user from the previous table. It returns nil if there is no such user, or if a different file defined
+// that user.
 func (r *tableBuilder) previousUser(e fileEntry) *User {
 	id := e.id()
 	candidates := []*User{r.previous.Find(id)}
@@ -189,8 +191,8 @@ func (r *tableBuilder) previousUser(e fileEntry) *User {
 	return nil
 }
 
-// tryAdd adds an entry to the table and returns its user, or returns nil if the entry is unusable. An entry that is already in force is
-// kept despite a mistake in its password files, so that the user's ACLs keep their principals.
+// tryAdd adds an entry to the table and returns its user, or returns nil if the entry is unusable. If the entry is already in force, a
+// mistake in its password files doesn't exclude it. So the user's ACLs keep their principals.
 func (r *tableBuilder) tryAdd(e fileEntry, inForce bool) *User {
 	u := &User{ID: e.id(), Place: fmt.Sprintf("%s, line %d", e.path, e.Line()), entry: e}
 	var secretErr error
@@ -199,8 +201,8 @@ func (r *tableBuilder) tryAdd(e fileEntry, inForce bool) *User {
 	if mistake != nil {
 		r.addMistake(e.path, fmt.Errorf("users file %s: line %d: %w", e.path, e.Line(), mistake))
 	}
-	// err means that a name, login or principal is taken or not allowed, which excludes any entry. secretErr is a mistake in a password
-	// file, which excludes only a new or changed entry.
+	// err means that a name, login or principal is already taken or is not allowed. Such an entry is always left out. secretErr is a
+	// mistake in a password file. Such an entry is left out only if it is new or changed.
 	if err != nil || (secretErr != nil && !inForce) {
 		r.release(u)
 		return nil
@@ -296,8 +298,8 @@ func (r *tableBuilder) loadPasswords(u *User, path string, was *User) error {
 	return nil
 }
 
-// account returns the account for the SASL settings s, and reuses the previous account if nothing has changed. It returns an account even
-// together with an error. That account is unusable, unless the previous password may still be right.
+// account returns the account for the SASL settings s, and reuses the previous account if nothing has changed. It also returns an account
+// when it returns an error. That account is unusable, unless the previous password may still be right.
 func (r *tableBuilder) account(s config.SASL, was *Account) (*Account, error) {
 	var c fileContent
 	if s.PasswordFile != "" {
@@ -341,7 +343,8 @@ func (r *tableBuilder) reserveLogin(u *User, side int, own identity) error {
 }
 
 // reservePrincipal reserves the user's principal at a cluster. It returns an error if the principal belongs to another user or to Lockstep.
-// name is the user name that the brokers see. It must not be Lockstep's either, even if the entry states a different principal.
+// name is the user name that the brokers see. That name must not be Lockstep's own either, even if the user's entry states a different
+// principal.
 func (r *tableBuilder) reservePrincipal(u *User, side int, name string) error {
 	switch p := u.Principals[side]; {
 	case p == "":

@@ -18,11 +18,11 @@ import (
 // same content. The table of users is then built from exactly that content.
 const (
 	settledPolls = 2
-	// blankPolls applies to an empty file. It is higher than settledPolls, because a command whose output is redirected to the file leaves
-	// the file empty for as long as the command runs.
+	// blankPolls is how many polls in a row must find a file empty before the change is accepted. It is higher than settledPolls, because a
+	// file stays empty while a command with redirected output is still running.
 	blankPolls = 4
-	// maxDelayPolls is for how many polls finished changes are delayed while another file is still changing. The operator may be moving a
-	// user from one file to the other.
+	// maxDelayPolls is the most polls by which a finished change is delayed while another file is still changing. The operator may be
+	// moving a user from one file to the other.
 	maxDelayPolls = 2
 )
 
@@ -94,10 +94,10 @@ func secretReadError(k fileKey) error {
 // watchedFile is the polling state of one users file or password file: the content last read, how long that content has been unchanged, and
 // the content that is in force.
 type watchedFile struct {
-	info     fs.FileInfo // the file's metadata from just before seen was read; nil if unavailable
+	info     fs.FileInfo // the file's metadata from just before the content in the field seen was read; nil if unavailable
 	seen     fileContent // the content at the last poll
-	polls    int         // how many consecutive polls have found the content in seen
-	accepted fileContent // the content from which tables are built
+	polls    int         // how many polls in a row have read the same content
+	accepted fileContent // the last content that stopped changing; the table of users is built from it
 	used     bool        // the content was requested since the last sweep
 }
 
@@ -133,10 +133,11 @@ func (w *watchedFile) settled() bool {
 // changing, so that a half-written file is not used. Only one goroutine at a time may use it.
 type watcher struct {
 	files  map[fileKey]*watchedFile
-	waited int // for how many polls settled changes have been delayed
+	waited int // for how many polls finished changes have been delayed
 }
 
-// content returns a file's accepted content. If the file is not watched yet, content reads it at once, and begins to watch it.
+// content returns a file's accepted content, which is the last content that stopped changing. If the file is not watched yet, content reads
+// it at once, and begins to watch it.
 func (w *watcher) content(k fileKey) fileContent {
 	f := w.files[k]
 	if f == nil {
@@ -163,8 +164,8 @@ func (k fileKey) missing() fileContent {
 // sweep stops watching the files whose content was not requested since the last sweep, and the users files that are deleted.
 func (w *watcher) sweep() {
 	maps.DeleteFunc(w.files, func(k fileKey, f *watchedFile) bool {
-		// For a users file that has just appeared, only f.accepted is missing. Such a file must stay watched until its content has stopped
-		// changing.
+		// A users file counts as deleted only if both its accepted content and the last poll show it as missing. A file that has just
+		// appeared is missing only in f.accepted, and must stay watched until its content has stopped changing.
 		deleted := k.kind == usersFile && f.accepted.missing && f.seen.missing
 		return !f.used || deleted
 	})

@@ -45,8 +45,8 @@ func (c *Client) OwnAccount() *Account {
 	})
 }
 
-// account returns the account that logs in with this password and the given mechanism. All connections share the account, so they all react
-// to a single refusal.
+// account returns the account that logs in with this password and the given mechanism. All connections share the account, so a refusal on
+// one connection affects the logins of all connections.
 func (p *password) account(mechanism, name string) *Account {
 	a, has := p.accounts.Load(mechanism)
 	if !has {

@@ -10,25 +10,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/backoff"
 )
 
-// One address may try freeGuesses wrong passwords for one user name at once, and then one more in each guessInterval.
+// A client address may try freeGuesses wrong passwords for one user name at once, and then one more in each guessInterval.
 //
-// The interval can't be much longer. SCRAM doesn't reveal that two logins have the same wrong password, so many clients with an outdated
-// password look like an attacker who is guessing. A login with the right password waits behind all of them. With this interval, 300 such
-// clients delay it by 3 s.
+// The interval can't be much longer. SCRAM doesn't reveal that two logins have the same wrong password. So many clients with an outdated
+// password look like an attacker who is guessing, and a login with the right password waits behind all of them. With this interval, 300
+// such clients delay that login by 3 s.
 const (
 	freeGuesses   = 50
 	guessInterval = 10 * time.Millisecond
 )
 
 // guessThrottle limits the rate at which passwords can be guessed, for each pair of client address and user name. It delays the
-// verification itself, because an attacker wouldn't have to wait for a delayed refusal. All pairs share a fixed number of buckets, so that
-// an attacker can't fill the memory.
+// verification itself. Delaying only the refusal would not help, because an attacker needn't wait for the refusal. All pairs share a fixed
+// number of buckets, so that an attacker can't fill the memory.
 type guessThrottle [4096]guessBucket
 
 // guessBucket is one token bucket of the [guessThrottle]. It limits the rate of wrong passwords for the pairs of client address and user
 // name that hash to it.
 type guessBucket struct {
-	turn         ctxsync.Lock // turn guards the other fields, and admits the logins in the order of their arrival.
+	lock         ctxsync.Lock // lock guards the other fields, and admits the logins in the order of their arrival.
 	refilledAt   time.Time    // when the bucket will be full again after the guesses so far
 	recentHashes [4]uint64    // the hashes of the last wrong passwords, newest first
 }
@@ -36,7 +36,7 @@ type guessBucket struct {
 // passwordCheck is the result of comparing a login's password with the user's passwords. The [guessThrottle] uses it to decide whether the
 // login counts as a new guess.
 type passwordCheck struct {
-	known bool   // the user has or had this password, so the login is not a guess
+	known bool   // the password is one of the user's current or former passwords, so the login is not a guess
 	hash  uint64 // a keyed hash of the password, or 0 if the mechanism doesn't reveal the password
 }
 
@@ -45,11 +45,11 @@ type passwordCheck struct {
 // without waiting. key selects the bucket, and is a keyed hash of the client's address and user name.
 func (g *guessThrottle) check(ctx context.Context, key []byte, verify func() passwordCheck) error {
 	c := &g[int(binary.BigEndian.Uint16(key))%len(g)]
-	err := c.turn.Acquire(ctx)
+	err := c.lock.Acquire(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.turn.Release()
+	defer c.lock.Release()
 	wait := time.Until(c.refilledAt.Add(-(freeGuesses - 1) * guessInterval))
 	if wait > 0 && !backoff.Sleep(ctx, wait) {
 		return ctx.Err()

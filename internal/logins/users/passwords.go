@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// password is a password with which a user's clients may log in at Lockstep, together with the SCRAM keys derived from it. A reload keeps
-// the value, including its keys, as long as the password file still contains the password.
+// password is a password with which a user's clients may log in at Lockstep, together with the SCRAM keys derived from it. A reload reuses
+// the password and its keys, as long as the password file still contains the password.
 type password struct {
 	text     string
 	line     string   // the trimmed line of the file; text may differ from it in white space or an escape
@@ -46,10 +46,10 @@ func (u *User) setPasswords(text string, was *User) error {
 	return err
 }
 
-// parsePasswords returns everything in a password file's text that may be meant as a password, even if it also returns an error. The
-// error's text is meant to follow the file's name, and quotes nothing from the file. known has the user's earlier passwords.
+// parsePasswords returns all possible passwords in a password file's text, even if it also returns an error. The error's text is meant to
+// follow the file's name, and quotes nothing from the file. The parameter known has the user's earlier passwords.
 func parsePasswords(text string, known []*password) (all []*password, mistake error) {
-	note := func(err error) {
+	setMistake := func(err error) {
 		if mistake == nil {
 			mistake = err
 		}
@@ -66,9 +66,9 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 			case line == "", isComment(line):
 				continue
 			case !utf8.ValidString(line), strings.ContainsAny(line, "\x00\ufffd"):
-				note(fmt.Errorf("is not UTF-8 in line %d: save it as UTF-8", i+1))
+				setMistake(fmt.Errorf("is not UTF-8 in line %d: save it as UTF-8", i+1))
 			case strings.ContainsFunc(line, textfile.IsInvisible):
-				note(fmt.Errorf("has an invisible character in line %d, such as a zero-width space: type the password again", i+1))
+				setMistake(fmt.Errorf("has an invisible character in line %d, such as a zero-width space: type the password again", i+1))
 			case line[0] == '#':
 				hashed = i + 1
 			}
@@ -86,12 +86,12 @@ func parsePasswords(text string, known []*password) (all []*password, mistake er
 	lines := len(byLine(all))
 	switch {
 	case lines == 0:
-		note(errors.New("has only comments, and no password"))
+		setMistake(errors.New("has only comments, and no password"))
 	case hashed > 0 && (lines > 1 || commentedOut(all[0], known)):
-		note(fmt.Errorf(`has a # at the start of line %d: put a blank behind it if that is a comment, or write \# if it is a password`,
+		setMistake(fmt.Errorf(`has a # at the start of line %d: put a blank behind it if that is a comment, or write \# if it is a password`,
 			hashed))
 	case lines > 2:
-		note(errTooMany)
+		setMistake(errTooMany)
 	}
 	return all, mistake
 }

@@ -23,7 +23,7 @@ const (
 	// ByRareSubject is like BySubject, but the brokers may format the subject differently from the user's entry.
 	ByRareSubject
 	// NoLogin is for a user without a certificate, at brokers that require no login. These brokers see only Lockstep's connection, and
-	// nothing of the user.
+	// can't identify the user.
 	NoLogin
 )
 
@@ -51,10 +51,11 @@ func defaultName(client config.Client, at config.Account, swapped bool) (string,
 	return client.Username, ByUsername
 }
 
-// setPrincipal gives a user the principal that its entry states for a side, or else the default one. It returns the default name.
+// setPrincipal sets the user's principal at one cluster. It uses the principal from the user's entry, or else the one that Kafka's default
+// rules give. It returns the user name according to these default rules.
 func (u *User) setPrincipal(side int, client config.Client, at config.Account, swapped bool) string {
-	name, basis := defaultName(client, at, swapped)
-	u.Bases[side] = basis
+	name, origin := defaultName(client, at, swapped)
+	u.Bases[side] = origin
 	switch {
 	case at.Principal != "":
 		u.Principals[side] = at.Principal
@@ -78,8 +79,8 @@ type Certificate struct {
 // one entry for each listener that verifies logins.
 type Certificates [2][]Certificate
 
-// Shown returns the certificates that one cluster's brokers may get for a user. If c is nil, the result is the user's own certificate if
-// the user has one, and otherwise an entry for no certificate.
+// Shown returns the certificates that Lockstep may present to one cluster's brokers for a user. If c is nil, the result has a single
+// element. That element stands for the user's own certificate, or for no certificate if the user has none.
 func (c *Certificates) Shown(u *User, side epoch.Side) []Certificate {
 	if c == nil {
 		return []Certificate{{OfClient: u.Subject != ""}}

@@ -36,7 +36,8 @@ type User struct {
 
 	entry     fileEntry
 	passwords []*password // the passwords that the user's clients may use
-	// former has the passwords that were removed. A login with one of them is refused, but doesn't count as a guess.
+	// former has the passwords that were removed. A login with one of them is refused, but doesn't count towards the rate limit on password
+	// guesses.
 	former []*password
 }
 
@@ -87,9 +88,9 @@ func (t *Table) OfCertificate(c *x509.Certificate) *Client {
 	return &Client{User: u}
 }
 
-// Rename translates a principal of the other cluster into the same user's principal at the cluster given by the parameter to. ok is false
-// if no entry has both principals. The ACLs and quotas of such a principal must not be copied, because its name may belong to a different
-// user at the target cluster.
+// Rename translates a user's principal from one cluster to the other. The parameter to is the target cluster. ok is false if no entry has
+// both principals. The ACLs and quotas of such a principal must not be copied, because its name may belong to a different user at the
+// target cluster.
 func (t *Table) Rename(principal string, to epoch.Side) (renamed string, ok bool) {
 	if t == nil || principal == Everybody {
 		return principal, true
@@ -101,7 +102,8 @@ func (t *Table) Rename(principal string, to epoch.Side) (renamed string, ok bool
 }
 
 // AsClient returns accounts that log in as the user's clients would, with PLAIN or SCRAM. The result has one list for each of the user's
-// passwords, with one account for each spelling of that password. A check tests these accounts at a cluster where logins are not swapped.
+// passwords. A list has one account for each spelling of the password, such as with and without surrounding white space. Package usercheck
+// tests these accounts at a cluster where logins are not swapped.
 func (u *User) AsClient(mechanism string) (logins [][]*Account, _ error) {
 	if len(u.passwords) == 0 {
 		return nil, errors.New("client.password_file has no password")

@@ -12,7 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seatnote"
 )
 
-// endedAttempts returns the switch attempts that have ended, and whose seats the ledger still lists as vacant.
+// endedAttempts returns the switch attempts that have ended, and whose seats the ledger still lists as vacant (not taken over by clients).
 func (c Destination) endedAttempts() (all []seatnote.Attempt) {
 	for _, n := range seatnote.VacantNote.All(c.Notes.View) {
 		if a, _ := seatnote.VacantNote.Read(n); a != nil && c.hasEnded(*a) {
@@ -48,8 +48,8 @@ func (c Destination) clearAttempt(ctx context.Context, a seatnote.Attempt) error
 			return g != nil && g.Attempt == a
 		}
 		groups, unlisted := groupmove.ActiveGroups(ctx, c.Client, own)
-		// The ledger is read to its end only after the groups were described. If the attempt's seats are still vacant by then, none of the
-		// described members is a client or a seat of a later attempt.
+		// The groups were described first, and the ledger is read to its end afterwards. So if the ledger still lists the attempt's seats
+		// as vacant, no described member can be a client, or a seat of a later attempt.
 		now, err := c.Notes.View.Sync(ctx, time.Now())
 		if err != nil {
 			return err

@@ -27,7 +27,7 @@ func newGroupRunner() *groupRunner {
 	return &groupRunner{room: semaphore.NewWeighted(maxConcurrentSeats)}
 }
 
-// start runs f in a goroutine, after waiting until the plan's seats fit within maxConcurrentSeats. p may be nil.
+// start waits until the seats of plan p fit within maxConcurrentSeats, and then runs f in a goroutine. p may be nil.
 func (c *groupRunner) start(ctx context.Context, group string, p *seats.Plan, f func() error) {
 	weight := int64(1)
 	if p != nil {

@@ -62,7 +62,7 @@ func (m *Mover) upgradeAll(ctx context.Context) error {
 	return each(func(s *seatedGroup) error {
 		for _, q := range s.plan.FinalHeartbeats(s.ids, func(topic string) int { return len(now.Topics[topic].Partitions) }) {
 			if _, err := m.to.heartbeat(ctx, clientid.Main, q); err != nil && !errors.Is(err, kerr.UnknownMemberID) {
-				// UNKNOWN_MEMBER_ID means that a heartbeat that leaves the group was sent twice.
+				// UNKNOWN_MEMBER_ID is ignored. It occurs when a heartbeat that leaves the group is sent twice.
 				return err
 			}
 		}

@@ -27,14 +27,15 @@ type Source struct {
 
 func isClientGroup(group string) bool { return group != ledger.Group && !ledger.IsDrillTopic(group) }
 
-// isAffected reports whether a group is assumed to connect through the fronts, even if no front has seen its members. That is so if the
-// group's offsets are copied, and the group either may read a mirrored topic or is not a group of consumers.
+// isAffected reports whether a group is assumed to connect through the fronts, even if no front has seen its members. The group's offsets
+// must be among those that are copied. If it is a group of consumers, it must also be possible that it reads a mirrored topic.
 func (s Source) isAffected(g groupmove.Group) bool {
 	return s.CopiesGroup(g.Name) && (!g.Consumes() || g.MayRead(s.CopiesTopic))
 }
 
-// hasOtherMembers reports whether a group on the destination has members other than the seats in seated, or can't be described. It ignores
-// members that an earlier switch moved to the source, because the destination may still list them.
+// hasOtherMembers reports whether a group on the destination has members other than the seats whose ids are in seated. The result is also
+// true if the brokers refuse to describe the group. Members that an earlier switch moved to the source are ignored, because the destination
+// may still list them.
 func (s Source) hasOtherMembers(onDestination groupmove.Group, seated []string) bool {
 	localSeats := s.Notes.Seats(onDestination.Name)
 	return onDestination.Denied() || slices.ContainsFunc(onDestination.Members, func(id string) bool {
@@ -55,7 +56,8 @@ func seatable(g groupmove.Group) bool {
 	return false
 }
 
-// rejoinReason returns the reason why a group's members will have to join again after any switch, or "" if there is none.
+// rejoinReason returns the reason why a group's members can't keep their partitions through a switch and must join again, or "" if there is
+// none.
 func (s Source) rejoinReason(g groupmove.Group) string {
 	if g.Denied() {
 		return seats.ReasonDenied
@@ -136,8 +138,8 @@ func (s Source) Forecast(ctx context.Context, to Destination, moves func(group s
 	return f, err
 }
 
-// Evictions returns the groups in l whose members will have to join again after the switch. Groups whose members no front has seen are
-// returned separately, in unseen. Such members have either shut down or connect directly to the brokers.
+// Evictions returns the groups in l whose members will have to join again after the switch. If no front has seen a group's members, the
+// group is returned in unseen instead. Such members have either shut down or connect directly to the brokers.
 func (m *Mover) Evictions(
 	ctx context.Context,
 	l *GroupSnapshot,

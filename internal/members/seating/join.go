@@ -25,8 +25,9 @@ type seatedGroup struct {
 
 // createSeats replaces a group's members, whose ids are in old, by the seats of a plan.
 //
-// It spends up to raiseFor on raising the group generation to the plan's, because a sticky assignor trusts the member that reports the
-// highest generation. A different generation does no harm, unless a member then misses the first rebalance.
+// It spends up to raiseFor on raising the group generation to the plan's generation. The reason is that a sticky assignor trusts the member
+// that reports the highest generation. If the plan's generation is not reached, that matters only if a member later misses the first
+// rebalance.
 func (c *coordinatorClient) createSeats(ctx context.Context, p *seats.Plan, old []string, raiseFor time.Duration) (*seatedGroup, error) {
 	s := &seatedGroup{plan: p, ids: make([]string, len(p.Members))}
 	if err := c.joinLeader(ctx, s, old); err != nil {
@@ -159,8 +160,10 @@ func (c *coordinatorClient) remove(ctx context.Context, group string, ids []stri
 	return err
 }
 
-// permanentError returns the reason why a retry would fail too, or nil if a retry may succeed. For example, a seat can be removed while it
-// joins, by an instance that is still removing the members that an earlier switch left on this cluster.
+// permanentError returns the reason why another try at creating seats would fail too, or nil if it may succeed.
+//
+// A try can fail temporarily because a seat is removed while it joins. That happens if another instance is still removing the members that
+// an earlier switch left on this cluster.
 func permanentError(err error) error {
 	e, _ := errors.AsType[*kerr.Error](err)
 	switch {

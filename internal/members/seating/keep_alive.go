@@ -24,8 +24,8 @@ const (
 	// heartbeatsPerSession is the number of heartbeats that a seat sends per session timeout. With this many, a client that takes the seat
 	// over has most of the session left to find its new coordinator.
 	heartbeatsPerSession = 5
-	// minClientWait is how long a seat stays in its group after the switch, at least, while it waits for its client. Several libraries have
-	// sessions of 10 s, and must log in twice in a row while all other clients log in too. The price is that the group takes longer to
+	// minClientWait is the least time for which a seat stays in its group after the switch, waiting for its client. Several libraries have
+	// sessions of only 10 s, yet must log in twice in a row while all other clients log in too. The price is that the group takes longer to
 	// notice a member that dies during the switch.
 	minClientWait = 30 * time.Second
 )
@@ -35,9 +35,9 @@ func (m *Mover) KeepAlive(ctx context.Context) {
 	m.sendHeartbeats(ctx, func(time.Duration) bool { return true })
 }
 
-// AwaitClients takes over from KeepAlive once the clients have moved. It sends heartbeats for the seats that would otherwise expire within
-// minClientWait. Such a heartbeat is harmless if the client has already taken the seat over, and the coordinator refuses it after a
-// rebalance.
+// AwaitClients replaces KeepAlive once the clients have moved. It sends heartbeats for the seats that would otherwise expire within
+// minClientWait. Such a heartbeat is harmless if the client has already taken the seat over. After a rebalance, the coordinator refuses the
+// heartbeat.
 func (m *Mover) AwaitClients(ctx context.Context) {
 	end := time.Now().Add(minClientWait)
 	ctx, cancel := context.WithDeadline(ctx, end)
@@ -73,7 +73,7 @@ func (m *Mover) sendHeartbeats(ctx context.Context, needed func(left time.Durati
 			}
 		}
 	}
-	// Errors are ignored. The groups are described again during the switch's fence, which reveals any group that has lost a seat.
+	// Errors are ignored. The groups are described again once the switch is FENCED, which reveals any group that has lost a seat.
 	_ = all.Wait()
 }
 
@@ -129,12 +129,12 @@ func (m *Mover) mayCommitLate(ctx context.Context) bool {
 	owners, err := m.readOwners(ctx)
 	switch {
 	case cmp.Or(reading.Wait(), err) != nil:
-		return true // The ledger or the owners could not be read, so a delayed commit can't be ruled out.
+		return true // The ledger or the instances' partition assignments could not be read, so a delayed commit can't be ruled out.
 	case m.commitUnconfirmed.Load():
 		return true // A request of [Mover.Commit] got no response, and may still reach the coordinator.
 	case !maps.Equal(owners, m.owners):
-		// Partitions have moved to other instances since the seats were created. Their former owner may have failed to store an
-		// UnconfirmedCommitNote.
+		// Partitions have moved to other instances since the seats were created. The instance that mirrored them before may have failed to
+		// store an UnconfirmedCommitNote.
 		return true
 	}
 

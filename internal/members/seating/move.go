@@ -23,12 +23,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// checkSessionTimeout limits the time for creating the seats of one group. raiseGenerationLimit limits how much of that time is spent on
-// raising the group generation.
+// groupTimeout limits the time for creating the seats of one group. raiseGenerationLimit limits how much of that time is spent on raising
+// the group generation.
 const groupTimeout, raiseGenerationLimit = 30 * time.Second, time.Second
 
-// Destination gives access to the brokers and the ledger of the cluster that consumer groups move to in a switch. Seats are created on this
-// cluster, and its methods remove the seats and ledger notes that are no longer needed.
+// Destination gives access to the brokers and the ledger of the cluster that consumer groups move to in a switch. Seats are created on that
+// cluster. The methods of Destination remove the seats and ledger notes that are no longer needed.
 type Destination struct {
 	Client *kgo.Client
 	Notes  seatnote.Reader
@@ -118,9 +118,10 @@ func retry(ctx context.Context, try func(context.Context) error) error {
 	return ask.Retry(ctx, func() error { return try(ctx) })
 }
 
-// Prepare creates the seats while the clients are still working. fresh reports that Prepare has planned seats for groups that had none, so
-// further groups may have started in the meantime. unseen reports that some group can't be planned yet, but may get seats after its
-// members' next heartbeats.
+// Prepare creates the seats while the clients are still working.
+//
+// fresh is true if Prepare has planned seats for groups that had none. Further groups may have started while those seats were created.
+// unseen is true if some group can't be planned yet, but may get seats after its members' next heartbeats.
 func (m *Mover) Prepare(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time) (fresh, unseen bool, err error) {
 	if m.owners == nil {
 		m.owners, err = m.readOwners(ctx)
@@ -135,9 +136,9 @@ func (m *Mover) Prepare(ctx context.Context, l *GroupSnapshot, moves func(group 
 	return fresh, unseen, m.apply(ctx, l, plans, applyOptions{deadline: until})
 }
 
-// Finish adapts the seats to the changes in the groups since Prepare. It runs during the switch's fence, after the last offsets have been
-// copied, and l must have been read during the fence too. skippedWait means that the switch has not waited for all copying to complete, so
-// all seats are replaced.
+// Finish adapts the seats to the changes in the groups since Prepare. It runs while the fronts make requests wait, after the last offsets
+// have been copied. l must also have been read while requests wait. skippedWait means that the switch has not waited for all copying to
+// complete, and makes Finish replace all seats.
 func (m *Mover) Finish(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time, skippedWait bool) error {
 	// The mirror commits copied offsets with a seat's member id. If such a commit may still be in flight, it could overwrite a later commit
 	// of the moved client. All seats are then replaced, so that the coordinator refuses the delayed commit (W43).
@@ -249,8 +250,8 @@ func (s *seatedGroup) matches(p *seats.Plan, onDestination groupmove.Group) bool
 	return seats.Stable(onDestination.Classic) && len(onDestination.Members) == len(s.ids)
 }
 
-// registerGroups stores a ledger note without seats for each group that is new in plans. It deletes the notes that earlier switch attempts
-// stored for those groups.
+// registerGroups stores an empty ledger note for each group in plans that this Mover has no note for yet. It deletes the notes that earlier
+// switch attempts stored for those groups.
 func (m *Mover) registerGroups(ctx context.Context, plans map[string]*seats.Plan) error {
 	notes := []*ledger.Note{seatnote.VacantNote.New(m.Attempt.ID(), m.Attempt)}
 	noted := m.allGroups()
@@ -368,9 +369,9 @@ func (m *Mover) formerSeats(ctx context.Context, p *seats.Plan) ([]string, error
 	return nil, cmp.Or(err, m.to.remove(ctx, p.Group, ids))
 }
 
-// listSeats returns the ids of the members of a group that has a ledger note. This instance may have been frozen for so long that clients
-// have taken the seats over. So after listing the members, listSeats reads the ledger to its end, and fails unless the switch attempt is
-// still running.
+// listSeats returns the ids of a group's members, which should all be seats because the group has a ledger note. But this instance may have
+// been frozen for so long that clients have taken the seats over. So after listing the members, listSeats reads the ledger to its end, and
+// fails unless the switch attempt is still running.
 func (m *Mover) listSeats(ctx context.Context, group string, list func(context.Context, string) ([]string, error)) ([]string, error) {
 	ids, err := list(ctx, group)
 	if err != nil || len(ids) == 0 {

@@ -11,8 +11,8 @@ import (
 var FailoverNote = ledger.Declare[Failover]("switch-failover", ledger.PerMirror, "699c58e9").Loose()
 
 // Failover is the ledger note that says when a failover (switch --lost) began. Fronts need it to treat the consumers as evicted from their
-// groups. It is stored before the switch's first state and in the same ledger partition, so every front has read it before serving the
-// moved clients.
+// groups. It is stored before the switch's first state, in the same ledger partition. So every front has read it before serving the moved
+// clients.
 type Failover struct {
 	At time.Time `json:"at"`
 }

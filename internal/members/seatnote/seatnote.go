@@ -16,8 +16,7 @@ import (
 )
 
 var (
-	// GroupNote holds the seats of one group, until none of them is a member any more. The note's subject contains a digest of the group's
-	// name.
+	// GroupNote holds the seats of one group, until none of them is a member any more. The note's key contains a hash of the group's name.
 	GroupNote = ledger.Declare[Group]("seats.*", ledger.PerTask, "9952a59d").Loose()
 	// VacantNote holds a switch attempt whose seats no client has taken over.
 	VacantNote = ledger.Declare[Attempt]("seats-vacant", ledger.PerTask, "9952a59d")
@@ -51,7 +50,7 @@ type Group struct {
 	Sealed bool `json:"sealed,omitempty"`
 }
 
-// GroupSubject returns the subject under which the ledger stores the notes about a group's seats.
+// GroupSubject returns the subject (a part of the key) of the ledger notes about a group's seats.
 func GroupSubject(group string) ledger.Subject[Group] { return GroupNote.With(digest(group)) }
 
 // digest returns a hash of a group's name. A note's key contains the hash, because the name may be of any length.
@@ -107,12 +106,12 @@ func (b Reader) HasVacantSeats(a Attempt) bool {
 	return VacantNote.Find(b.View, a.ID()) != nil && !b.View.ClientLocation(a.Mirror).OnThisCluster
 }
 
-// Committer returns the seat as which the mirror may now commit a group's copied offsets, and the switch attempt that created the seat. A
-// seat is needed because brokers refuse a commit without a member id while the group has members. awaited means that the switch waits for
-// this commit's response.
+// Committer returns the seat whose member id the mirror may now use to commit a group's copied offsets. It also returns the switch attempt
+// that created the seat. A seat is needed because brokers refuse a commit without a member id while the group has members. awaited means
+// that the switch waits for this commit's response.
 //
-// The client will later commit as the same seat, so the coordinator can't refuse a delayed commit that overwrites the client's offset
-// (W43). Once the switch is FENCED, the clients may move before this instance learns of the move from the ledger.
+// The client will later commit with the same member id. So the coordinator can't refuse a delayed commit that overwrites the client's
+// offset (W43). Once the switch is FENCED, the clients may move before this instance learns of the move from the ledger.
 func (b Reader) Committer(group string, awaited bool) (seat seats.Name, of Attempt, ok bool) {
 	g := b.Group(group)
 	if g == nil || g.Sealed || len(g.Seats) == 0 {

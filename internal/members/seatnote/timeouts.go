@@ -5,7 +5,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/members/seats"
 )
 
-// TimeoutsNote holds a group's unusually long timeouts, until the group has no members. The note's id is a digest of the group's name.
+// TimeoutsNote holds a group's unusually long timeouts, until the group has no members. The note's id is a hash of the group's name.
 var TimeoutsNote = ledger.Declare[GroupTimeouts]("group-timeouts", ledger.PerTask, "b7fabf3c").Loose()
 
 // GroupTimeouts is the ledger note with the longest session and rebalance timeouts of a consumer group's members. It lets a switch give the

@@ -13,7 +13,7 @@ import (
 
 // With the consumer protocol (KIP-848), the coordinator assigns the partitions, and no request can set an assignment. But when members of
 // that protocol replace the static members of a classic group, the coordinator keeps their assignments. So the seats of such a group first
-// join as static classic members. They are upgraded in the last step of the switch's fence.
+// join as static classic members. They are upgraded to the consumer protocol as the last step before the clients move.
 
 // ConsumerGroup is a group that uses the consumer protocol (KIP-848), as a ConsumerGroupDescribe response describes it. The group's seats
 // are planned from this description.
@@ -164,8 +164,8 @@ func consumerNames(m describedMember, localSeats *Mapping) (names []Name, shown 
 // ownedPartitions returns the partitions that each member may still be reading.
 //
 // Before Kafka 4.3, ConsumerGroupDescribe omits the partitions that a member has been told to revoke (W45). Such a member's epoch is behind
-// the group's, and has not changed since those partitions were assigned to the member. So they are taken from the earlier plan, if the
-// member has the same epoch in that plan.
+// the group's epoch. It has not changed since the member last had those partitions. So if the earlier plan has the member with the same
+// epoch, the omitted partitions are taken from that plan.
 func ownedPartitions(g ConsumerGroup, earlier *Plan) (owned []partitionSet, _ error) {
 	assigned := partitionSet{}
 	wanted := partitionSet{}
@@ -242,12 +242,13 @@ func (u *Upgrade) Topics() (all []string) {
 	return slices.Compact(all)
 }
 
-// FinalHeartbeats returns the heartbeats to send after the upgrade, in order. size returns a topic's number of partitions on the new
-// cluster.
+// FinalHeartbeats returns the heartbeats to send, in order, after the seats have been upgraded to the consumer protocol. size returns a
+// topic's number of partitions on the new cluster.
 //
-// If a static member has left temporarily for a restart, its seat leaves in the same way. Also, the new coordinator treats the seats'
-// assignment as final. So an extra member joins and leaves to cause a rebalance, if the old coordinator was still rebalancing or had not
-// yet noticed new partitions.
+// If a static member has left temporarily for a restart, its seat leaves in the same way.
+//
+// The old coordinator may have been rebalancing, or may not yet have noticed new partitions. But the new coordinator treats the seats'
+// assignment as final. So in those cases, an extra member joins and leaves to cause a rebalance.
 func (p *Plan) FinalHeartbeats(ids []string, size func(topic string) int) (all []*kmsg.ConsumerGroupHeartbeatRequest) {
 	owned := map[string]int{}
 	for i, m := range p.Upgrade.members {

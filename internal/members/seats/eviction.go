@@ -19,9 +19,9 @@ const (
 	// Skips applies to a group that owns a partition without a committed offset. auto.offset.reset then decides where the group resumes, so
 	// it may skip records.
 	//
-	// Lockstep doesn't make up an offset for such a partition. The log's end would skip a slow consumer's backlog, and the position of the
-	// consumer's last Fetch would skip its buffered records. Either offset would also change where a consumer with `earliest` begins after
-	// a restart.
+	// Lockstep doesn't make up an offset for such a partition. Committing the log's end would skip a slow consumer's backlog. Committing
+	// the position of the consumer's last Fetch would skip its buffered records. Either offset would also change where a consumer with
+	// `earliest` begins after a restart.
 	Skips Effect = iota
 	// Rewinds applies instead of Skips if the group belongs to Kafka Streams, which by default resumes at the earliest record. Kafka
 	// Streams never commits an offset for a partition that has never had a record, and its operator can't change that.

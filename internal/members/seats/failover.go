@@ -53,8 +53,8 @@ func (q *Request) SeatID() string { return q.seat.ID }
 // body to send to the coordinator instead, or nil. ok is false if no rule applies.
 func (q *Request) Evict(library Library, c *ConnState, body []byte) (e EvictedRequest, changed []byte, ok bool) {
 	e = EvictedRequest{q: q, library: library, connection: c}
-	// A group without members stores any commit that has no generation, as it does for admin tools. So an evicted member's commit gets a
-	// generation that the coordinator refuses.
+	// A coordinator stores any commit without a generation while the group has no members, because admin tools commit in that way. So an
+	// evicted member's commit is given a generation that the coordinator refuses.
 	if q.key == protocol.KeyOffsetCommit && q.Client.Generation < 0 {
 		if !e.lostItsGeneration() {
 			return e, nil, false
@@ -95,13 +95,13 @@ func (e EvictedRequest) lostItsGeneration() bool {
 	if e.q.Group == e.connection.refusedGroup { // aiokafka drops its member id along with its generation, and then commits once more.
 		return true
 	}
-	// With the consumer protocol, an evicted Java client keeps its member id, and a Java client that has not subscribed has no member id.
-	// librdkafka always has a member id, so the id proves nothing for that library.
+	// With the consumer protocol, an evicted Java client keeps its member id. A Java client that assigns its own partitions has no member
+	// id. librdkafka always has a member id, so the id proves nothing for that library.
 	return e.q.Client.ID != "" && (e.library == Java || e.library == Streams)
 }
 
-// revokedID is the member id that an evicted classic member gets in the made-up rebalance that revokes its partitions. No coordinator has a
-// member with this id, so any front can see from the id that the member has reached this step.
+// revokedID is the member id that a front gives an evicted classic member, in the made-up rebalance that revokes the member's partitions.
+// No coordinator has a member with this id. So any front can see from the id that the member has reached that rebalance.
 const revokedID = madeUpPrefix + "evicted"
 
 func (e EvictedRequest) joinResponse(body []byte) kmsg.Response {
@@ -115,7 +115,7 @@ func (e EvictedRequest) joinResponse(body []byte) kmsg.Response {
 	}
 	a := kmsg.NewPtrJoinGroupResponse()
 	a.Version = join.Version
-	// A member that merely joined with a new id would keep its positions in the partitions that it got again.
+	// If such a member merely joined with a new id, it would keep its old positions in any partitions that were assigned to it again.
 	keepsPositions := e.library == KafkaPython || ownsPartitions(join)
 	if keepsPositions && join.MemberID != revokedID {
 		a.Generation = 1
@@ -218,8 +218,8 @@ func isUnknownMember(code int16) bool {
 	return false
 }
 
-// heartbeatAction is the kind of response that a front gives an evicted member after the coordinator has refused its heartbeat. It applies
-// to the consumer and streams protocols, and makes the member give up its partitions before it sees the error.
+// heartbeatAction is the kind of response that a front gives an evicted member after the coordinator has refused its heartbeat. The choice
+// makes the member give up its partitions before it sees the error. It applies to the consumer and streams protocols.
 type heartbeatAction uint8
 
 const (
@@ -239,7 +239,7 @@ func (c *ConnState) nextAction(owned int) heartbeatAction {
 		c.revoking = false
 		return refuse
 	case owned < 0 && !c.revoking:
-		// The list is needed first, because a member that owns nothing would never confirm an empty assignment.
+		// The member must first send the list of what it owns, because a member that owns nothing would never confirm an empty assignment.
 		return requestFullHeartbeat
 	}
 	c.revoking = true

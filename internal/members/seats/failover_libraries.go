@@ -6,9 +6,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Library identifies a client's Kafka library, which determines how a front treats the client's group member after a failover has evicted
-// it. The coordinator's errors are replaced for a library only if TestAFailoverIsNoWorseThanAnOutage has shown that its applications need
-// this, and lose no output because of it.
+// Library identifies a client's Kafka library. It determines how a front treats the client's group member after a failover has evicted the
+// member.
+//
+// For some libraries, the front replaces the coordinator's errors. TestAFailoverIsNoWorseThanAnOutage must first have shown that the
+// library's applications need the replacement, and lose no output because of it.
 type Library uint8
 
 // These are the client libraries that a front distinguishes.

@@ -62,9 +62,9 @@ func (h KnownMembers) Add(all ...AcceptedMember) {
 const (
 	// maxTableBytes limits the size of a MemberTable. It is enough for about 20,000 members with names of usual length.
 	maxTableBytes = 4 << 20
-	// A member that sends no more requests is kept for idleRetention. It may have reconnected to another instance, and only this instance
-	// has seen its JoinGroup. A table that is more than half full uses idleRetentionWhenFull, and so keeps only the members that still send
-	// heartbeats.
+	// idleRetention is how long the table keeps a member that sends no more requests. The member may have reconnected to another instance,
+	// which has not seen its JoinGroup. A table that is more than half full uses idleRetentionWhenFull instead, and so keeps only the
+	// members that still send heartbeats.
 	idleRetention, idleRetentionWhenFull = time.Hour, time.Minute
 )
 

@@ -48,13 +48,15 @@ var (
 	ErrRebalancing   = errors.New("it is rebalancing, and no front has seen its members join")
 )
 
-// madeUpPrefix begins the names that Lockstep makes up, such as that of the extra protocol which each seat lists last. A coordinator
-// rebalances when a member joins with a changed list of protocols. So a client's JoinGroup always starts a new generation, whether or not
-// its seat is the leader.
+// madeUpPrefix begins the names that Lockstep makes up.
+//
+// One such name is that of an extra protocol, which each seat lists last in its JoinGroup. The client doesn't list that protocol, and a
+// coordinator rebalances when a member's list of protocols changes. So a client's JoinGroup always starts a new group generation, whether
+// or not its seat is the leader.
 const madeUpPrefix = "lockstep-"
 
-// NewPlan plans a seat for each member of a classic group, even for a member that may be dead. A newly elected coordinator does the same:
-// it gives a dead member another session too.
+// NewPlan plans a seat for each member of a classic group, even for a member that may be dead. Kafka behaves likewise: a newly elected
+// coordinator gives a dead member another session.
 //
 // localSeats holds the seats that an earlier switch created for the group on its present cluster. earlier is the group's previous plan.
 // Both may be nil.
@@ -139,8 +141,8 @@ func (p *Plan) defaultJoinSettings(stored Timeouts) {
 	}
 }
 
-// completeRebalancing supplies the protocol and subscriptions that the description of a rebalancing group omits, and adds the extra seat.
-// Made-up values are enough, because every client will join again and replace them.
+// completeRebalancing supplies the protocol and subscriptions that DescribeGroups omits for a rebalancing group. Made-up values are enough,
+// because every client will join again and replace them. It also adds the extra seat that [Plan.Rebalancing] describes.
 func (p *Plan) completeRebalancing(earlier *Plan) error {
 	metadata := map[string][]byte{}
 	if earlier != nil {
@@ -162,8 +164,8 @@ func (p *Plan) completeRebalancing(earlier *Plan) error {
 		if m.Metadata == nil || slices.Equal(m.Metadata, nothing) {
 			m.Metadata = nothing
 			if m.Instance != nil {
-				// A static member stays in the group even if it misses a rebalance, and no assignor may see this made-up empty
-				// subscription. So the rebalance must outlast the seat's session.
+				// A static member stays in the group even if it misses a rebalance, and the assignor would then see this made-up empty
+				// subscription. So the rebalance timeout is raised, to let the seat's session expire before the rebalance ends.
 				m.RebalanceMillis = max(m.RebalanceMillis, 2*m.SessionMillis)
 			}
 		}

@@ -173,8 +173,8 @@ func (q *Request) Translate(c *Mapping, body []byte) []byte {
 	q.mustRejoin = at == aheadOfSeat
 	q.epochBase = c.EpochBase
 	// A positive c.EpochBase means that the group uses the consumer protocol, in which only one client ever uses a member id. So a client
-	// whose epoch is behind the epoch that its seat was created for is no zombie. The client has only missed a response, which coordinators
-	// tolerate. TxnOffsetCommit is the exception, because it may commit for a partition that the client has given up since that epoch.
+	// with an older epoch than its seat expects is not a zombie. The client has only missed a response, which coordinators tolerate.
+	// TxnOffsetCommit is the exception, because it may commit for a partition that the client has given up since that epoch.
 	missedResponse := at == behindSeat && c.EpochBase > 0 && q.key != protocol.KeyTxnOffsetCommit
 	if missedResponse {
 		q.seat.Generation = c.Generation
@@ -234,7 +234,7 @@ func (q *Request) translateLeaving(c *Mapping, body []byte) []byte {
 // which client was its leader, so the new coordinator may have a different leader.
 //
 // The restarting member may have been the real leader, the only client that watched for new partitions. Without a rebalance, it would come
-// back as a follower. So a made-up protocol is added to its JoinGroup, and it is told to join again.
+// back as a follower. So a made-up protocol is added to the member's JoinGroup, and the member is told to join again.
 func (q *Request) rebalanceIfLeaderless(c *Mapping, body []byte) []byte {
 	q.mustRejoin = c.Leaderless && q.Client.Generation == c.Generation
 	staticRestart := q.static && q.Client.ID == ""
@@ -259,14 +259,14 @@ func (q *Request) NeedsResponse() bool { return ConfirmsMembership(q.key) || len
 // TranslateResponse returns the response body that the client gets. It may change body in place. It also returns the member's details if
 // the coordinator has accepted the member, and otherwise nil.
 //
-// movedRefusal means that a switch may have moved the clients away from the responding cluster. Lockstep then removes the clients' members
+// movedAway means that a switch may have moved the clients away from the responding cluster. Lockstep then removes the clients' members
 // from that cluster's groups. The resulting errors must not evict a client whose front has not yet learnt of the switch.
 func (q *Request) TranslateResponse(body []byte, movedAway bool) ([]byte, *AcceptedMember) {
 	if len(q.leaving) > 0 {
 		return q.translateLeaveResponse(body), nil
 	}
 	if q.key == protocol.KeyConsumerGroupHeartbeat {
-		// movedRefusal doesn't matter for these heartbeats, because a front makes them wait once the switch's fence has begun.
+		// movedAway doesn't matter for these heartbeats, because a front makes them wait from the time the switch is FENCED.
 		return q.translateHeartbeatResponse(body)
 	}
 	r := &reader{kbin.Reader{Src: body}, q.flexible}

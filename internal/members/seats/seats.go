@@ -79,20 +79,20 @@ func (c *Mapping) HasSeatFor(id string) bool {
 	return c != nil && slices.ContainsFunc(c.Seats, func(s Seat) bool { return len(s.Names) > 0 && s.Names[0].ID == id })
 }
 
-// generationOrder says whether the group generation in a client's request is equal to, behind or ahead of the generation that the client's
-// seat was created for. The proxy uses it to tell current members from zombies and from members that must join again.
+// generationOrder is the result of comparing the group generation in a client's request with the client's generation when its seat was
+// planned. The proxy uses it to tell current members from zombies, and from members that must join again.
 type generationOrder uint8
 
 const (
 	sameGeneration generationOrder = iota
 	behindSeat
-	// aheadOfSeat is possible because a JoinGroup that was forwarded before the switch's fence can get its response at any time. Such a
-	// client is no zombie, so it may commit. But its seat doesn't have the assignment of the newer generation.
+	// aheadOfSeat is possible because a JoinGroup that was forwarded before the switch was FENCED can get its response at any time. Such a
+	// client is not a zombie, so it may commit. But its seat doesn't have the assignment of the newer generation.
 	aheadOfSeat
 )
 
-// translate returns the member id and generation that the new coordinator has for a client, and how the client's generation compares with
-// the generation that its seat was created for.
+// translate returns the member id and generation by which the new coordinator knows a client. It also returns how the client's generation
+// compares with the generation for which the client's seat was planned.
 func (c *Mapping) translate(client Name) (Name, generationOrder) {
 	for i := range c.Seats {
 		for _, known := range c.Seats[i].Names {

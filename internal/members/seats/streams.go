@@ -13,8 +13,8 @@ import (
 // only once it owns no tasks.
 
 // StreamsHeartbeat is a StreamsGroupHeartbeat request from a member that has already joined its group, perhaps on the other cluster. A
-// front keeps it until the response arrives, so that an evicted member can be made to give up its tasks before it sees the coordinator's
-// error.
+// front keeps it until the response arrives. If the member was evicted, the front then makes it give up its tasks before it sees the
+// coordinator's error.
 type StreamsHeartbeat struct {
 	request    *kmsg.StreamsGroupHeartbeatRequest
 	connection *ConnState

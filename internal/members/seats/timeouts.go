@@ -3,8 +3,9 @@ package seats
 import "time"
 
 // Timeouts are the longest session and rebalance timeouts that any member of a group has joined with. They are stored in the ledger for the
-// group's future seats, because only a JoinGroup contains them, and a member may send none for months. Timeouts below the clients' defaults
-// are not stored, because a seat with too long a timeout evicts nobody.
+// group's future seats, because only a JoinGroup contains them, and a member may send none for months.
+//
+// Only timeouts above the clients' defaults are stored. A seat otherwise gets the defaults, and a timeout that is too long evicts nobody.
 type Timeouts struct {
 	SessionMillis   int32 `json:"session_ms,omitempty"`
 	RebalanceMillis int32 `json:"rebalance_ms,omitempty"`

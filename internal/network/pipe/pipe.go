@@ -40,13 +40,14 @@ type end struct {
 	mu   *sync.Mutex // guards both ends
 	peer *end
 
-	// lent is the buffer of a Read call that is waiting, or nil. The peer writes directly into lent, and len(lent) is the number of bytes
-	// written so far. The bytes in unread follow the bytes in lent, so unread is empty while lent has room.
+	// lent is the buffer of a Read call that is waiting, or nil. The peer writes directly into this buffer, and len(lent) is the number of
+	// bytes written so far. Only bytes that don't fit go to the field unread, so that field is empty while lent has room.
 	lent     []byte
 	unread   bytes.Buffer
 	received time.Time
 
-	writeClosed, closed         bool // this end can no longer write; with closed, it can no longer read either
+	// writeClosed means that this end can no longer write. closed means that it can no longer read either.
+	writeClosed, closed         bool
 	reset                       bool // the peer reads an error instead of the end of the stream
 	readDeadline, writeDeadline time.Time
 	changed                     sync.Cond
@@ -61,7 +62,7 @@ func (e *end) wake() {
 	}
 }
 
-// wait returns after the next wake, or at the deadline. mu is held.
+// wait blocks until the method wake is called, or until the deadline. mu is held.
 func (e *end) wait(deadline time.Time) {
 	if !deadline.IsZero() {
 		defer time.AfterFunc(time.Until(deadline), func() {

@@ -14,8 +14,8 @@ const Setting = "socket.send.buffer.bytes"
 // Default is Kafka's default value for [Setting].
 const Default = 100 << 10
 
-// These are the bytes that a broker on Linux sends in one round trip. Stock applies with TLS and the default of [Setting], and Tuned
-// applies with the value -1. docs/internals/benchmarking.md says how they were measured.
+// These are the numbers of bytes that a broker on Linux sends in one round trip. Stock applies with TLS and the default send buffer size.
+// Tuned applies if socket.send.buffer.bytes is -1. docs/internals/benchmarking.md says how they were measured.
 const (
 	Stock = 128 << 10
 	Tuned = 3 << 20

@@ -14,8 +14,8 @@ const (
 	writeChunk = 64 << 10
 	// pollInterval is how often the operating system is queried for the progress of a large write.
 	pollInterval = 200 * time.Millisecond
-	// slack is how far the socket's deadline may lag behind the extended deadline. With this slack, a fast connection never needs to update
-	// the socket's deadline.
+	// slack is how far the deadline that is set on the socket may lag behind the extended deadline. With this slack, a fast connection
+	// never needs to set the socket's deadline again.
 	slack = 20 * time.Millisecond
 )
 
@@ -34,7 +34,7 @@ type Conn struct {
 	received    time.Time // when the current response's latest byte arrived; zero before its first byte
 	// extendedUntil is the time up to which the current write has extended the deadlines. It is zero while no write is tracked.
 	extendedUntil time.Time
-	announced     bool // TrackWrite was called since the last pollWrite
+	justTracked   bool // TrackWrite was called since the last pollWrite
 	pollTimer     *time.Timer
 }
 
@@ -63,7 +63,7 @@ type deadline struct {
 func newDeadline(t time.Time) deadline { return deadline{pausableDeadline{t, time.Now()}, t} }
 
 // postpone extends the deadline by a transfer's duration, unless the socket's deadline has already passed. It reports whether the caller
-// must set the new value of armed on the socket.
+// must set the socket's deadline to d.armed.
 func (d *deadline) postpone(from, to time.Time) bool {
 	if !d.armed.After(to) {
 		return false
@@ -104,8 +104,8 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 	return c.Conn.SetWriteDeadline(t)
 }
 
-// extendDeadlines extends both deadlines by a transfer's duration. Both are extended because a response can't arrive while its request is
-// still being sent, and because a broker reads no request while it sends a response.
+// extendDeadlines extends both the read and the write deadline by a transfer's duration. A response can't arrive while its request is still
+// being sent. Likewise, a broker reads no request while it sends a response.
 func (c *Conn) extendDeadlines(from, to time.Time) {
 	if !to.After(from) {
 		return
@@ -129,8 +129,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Received reports to the Conn that bytes of the current response have just arrived, which extends the deadlines. Read calls Received. So
-// does a proxy in this process that collects a whole response before it forwards any bytes. Received doesn't block.
+// Received reports to the Conn that bytes of the current response have just arrived, which extends the deadlines. Read calls Received. A
+// proxy in this process also calls it, because the proxy collects a whole response before it forwards any bytes. Received doesn't block.
 func (c *Conn) Received() {
 	c.mu.Lock()
 	now := time.Now()
@@ -175,7 +175,7 @@ func (c *Conn) TrackWrite(size int) bool {
 		c.pollTimer = time.AfterFunc(pollInterval, c.pollWrite)
 	}
 	c.extendedUntil = time.Now()
-	c.announced = true
+	c.justTracked = true
 	return true
 }
 
@@ -190,12 +190,12 @@ func (c *Conn) pollWrite() {
 	if last.After(from) {
 		c.extendedUntil = last
 	}
-	if more || c.announced { // right after TrackWrite, the write may not have reached the socket yet
+	if more || c.justTracked { // right after TrackWrite, the write may not have reached the socket yet
 		c.pollTimer.Reset(pollInterval)
 	} else {
 		c.extendedUntil = time.Time{}
 	}
-	c.announced = false
+	c.justTracked = false
 	c.mu.Unlock()
 	c.extendDeadlines(from, last)
 }

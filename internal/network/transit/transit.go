@@ -46,8 +46,8 @@ func observerOf(ctx context.Context) *observer {
 	return o
 }
 
-// Observe returns a context that carries the callback moved. While a transfer is awaited with that context, moved is called for each
-// interval in which bytes were transferred. moved must not block.
+// Observe returns a context that carries the callback moved. While [Meter.Await] is in effect for that context, moved is called for each
+// interval in which the meter's connections transferred bytes. moved must not block.
 func Observe(ctx context.Context, moved func(from, to time.Time)) context.Context {
 	return context.WithValue(ctx, observerKey{}, &observer{moved, observerOf(ctx)})
 }

@@ -21,8 +21,8 @@ var (
 	shardErrors = regexp.MustCompile(`request (\w+) has \d+ separate shard errors, first: `)
 )
 
-// Cause returns an error message with plain words for a timeout, a cancellation or a failed connection. Any layer may wrap an error, and
-// errors from the ledger are only text. So all code that shows an error to a person calls Cause.
+// Cause rewords the parts of an error message that report a timeout, a cancellation or a failed connection. All code that shows an error to
+// a person calls Cause. The rewording is done this late because any layer may wrap an error, and errors from the ledger are only text.
 func Cause(text string) string {
 	if strings.Contains(text, "dial tcp ") {
 		text = dialFailure.ReplaceAllString(text, "can't connect to $1: ")

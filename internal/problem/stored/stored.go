@@ -7,7 +7,8 @@ package stored
 
 import "github.com/lockstep-kafka/lockstep/internal/problem"
 
-// Topic returns the commands in a sentence that says why a topic is not mirrored. state and reason have the values that the admin API uses.
+// Topic returns the commands that appear in words, a sentence that says why a topic is not mirrored. The arguments state and reason have
+// the values that the admin API uses.
 func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	keep := problem.Run("failover --topic", topic)
 	drop := problem.Run("delete --topic", topic)
@@ -30,8 +31,8 @@ func Topic(words, mirror, topic, state, reason string) problem.Commands {
 	return fitting.In(words)
 }
 
-// Failure returns the commands in a sentence that says why a partition is FAILED, unreadable or kept STOPPED, or why a verb has failed for
-// the partition.
+// Failure returns the commands that appear in words, a sentence about a partition. The sentence says why the partition is FAILED,
+// unreadable or kept STOPPED, or why an operator's command has failed for it.
 func Failure(words, mirror, topic string) problem.Commands {
 	fitting := problem.Commands{
 		problem.Run("set --mirror", mirror, "--unclean-leader-election", "true"),

@@ -2,13 +2,13 @@ package txnnote
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// FindSnapshot finds the snapshot of the latest switch to a cluster that has its own ledger. It returns the store that has the snapshot,
-// and the cluster's side in that store. An older snapshot would misjudge the producers, because it describes the transactional ids at an
-// earlier switch.
+// FindSnapshot finds the snapshot of transactional ids from the latest switch to a cluster that has its own ledger. It returns the store
+// that has the snapshot, and the cluster's side (source or destination) in that store. An older snapshot would misjudge the producers,
+// because it describes an earlier switch.
 //
 // own reads the cluster's own ledger, in which the cluster is the destination. other reads the other cluster's ledger, in which the cluster
-// is the source. Both must be searched, because an installation that ran a separate Lockstep for each cluster has stored the snapshots for
-// both clusters in the other ledger.
+// is the source. Both must be searched, because an installation may have run a separate Lockstep for each cluster. Such an installation has
+// stored the snapshots for both clusters in the other ledger.
 func FindSnapshot(own, other Store) (Store, epoch.Side) {
 	// The error is ignored. An error that matters is reported when the caller reads the snapshot from own.
 	earlier, _ := other.Snapshot(epoch.SideSource)

@@ -11,8 +11,9 @@ import (
 // maxConcurrentCopies is the number of transactional ids that are copied concurrently, so that their writes share round trips.
 const maxConcurrentCopies = 32
 
-// CopyTo copies the snapshot of the latest switch to a side into another store, together with the adoptions and first sequence numbers that
-// belong to the snapshot. The snapshot is written last, so its presence shows that the copy is complete.
+// CopyTo copies the snapshot of the latest switch towards side (source or destination) into another store. It also copies the notes about
+// the producers that have moved since: each [Adoption], and the sequence numbers of their first batches. The snapshot is written last, so
+// its presence shows that the copy is complete.
 func (b Store) CopyTo(ctx context.Context, to Store, side epoch.Side) error {
 	snapshot, err := b.Snapshot(side)
 	if snapshot == nil {

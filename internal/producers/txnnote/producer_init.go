@@ -28,7 +28,8 @@ var (
 type ProducerInit struct {
 	ID string    `json:"id"`
 	At time.Time `json:"at"`
-	// SwitchedAt is the time of the snapshot of the switch that moved the clients to the cluster, or zero if no switch did.
+	// SwitchedAt is the [Snapshot.At] of the switch that moved the clients to the cluster which served the request. It is zero if no switch
+	// did.
 	SwitchedAt    time.Time `json:"stay,omitzero"`
 	TimeoutMillis int32     `json:"timeoutMs"`
 	// Started is the identity that a newly started producer received. That producer has fenced all earlier producers with the transactional
@@ -48,8 +49,8 @@ func (t *ProducerInit) kind() string {
 	return "raise"
 }
 
-// note returns t as a ledger note. Each start of a producer gets its own key, because two instances may each store a start, and the earlier
-// start may be written last.
+// note returns t as a ledger note. The note of each newly started producer gets its own key. The reason is that two instances may each
+// store such a note, and the older note may be written last.
 func (t *ProducerInit) note(mirror string) *ledger.Note {
 	hash := sha256.Sum256([]byte(t.ID))
 	part := fmt.Sprintf("%x.%s", hash[:16], t.kind())
@@ -127,15 +128,15 @@ func obsoleteInits(all map[string]ProducerInits) (gone ProducerInits) {
 	return gone
 }
 
-// latestSnapshot is the ledger note that keeps a copy of the latest switch's [Snapshot] of transactional ids, for a failover that can't
-// read the lost cluster's ledger. If that switch moved the clients to this cluster, the note holds only the snapshot's time.
+// latestSnapshot is the ledger note that keeps a copy of the latest switch's [Snapshot] of transactional ids. A failover uses the copy when
+// it can't read the lost cluster's ledger. If the latest switch moved the clients to this cluster, the note holds only the snapshot's time.
 type latestSnapshot struct {
 	Snapshot Snapshot `json:"stay"`
 }
 
-// LatestSnapshot returns the snapshot of the latest switch to the other cluster, without needing that cluster. seen is the snapshot that
-// was last read from the other cluster's ledger, or nil. If the latest known switch moved the clients to this cluster instead, the result
-// has no ids.
+// LatestSnapshot returns the snapshot of transactional ids from the latest switch to the other cluster, without contacting that cluster.
+// seen is the snapshot that was last read from the other cluster's ledger, or nil. If the latest known switch moved the clients to this
+// cluster instead, the result has no ids.
 func (b Store) LatestSnapshot(seen *Snapshot) *Snapshot {
 	if l, _ := latestSnapshotNote.Get(b.View, b.Mirror); l != nil && (seen == nil || seen.At.Before(l.Snapshot.At)) {
 		// An unreadable note is ignored, because it would only add information.

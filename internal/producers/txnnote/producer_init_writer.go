@@ -14,17 +14,17 @@ const (
 	// writeTimeout limits one try at writing to the ledger. retryPause is the pause between two tries.
 	writeTimeout = 5 * time.Second
 	retryPause   = 200 * time.Millisecond
-	// pruneInterval is the least time between two searches for obsolete notes, unless more than a tenth of maxInitIDs notes have been
-	// written since the last search.
+	// pruneInterval is the least time between two searches for obsolete notes. A search happens sooner if more than maxInitIDs/10 notes
+	// have been written since the last search.
 	pruneInterval = time.Minute
 )
 
 // InitWriter writes the ledger notes about producers' InitProducerId requests ([ProducerInit]) in the background, and deletes obsolete
 // notes. It retries while the ledger is unavailable. It is safe for concurrent use.
 type InitWriter struct {
-	Book Store
-	Go   func(func(context.Context)) bool // runs a function on a goroutine whose lifetime the caller manages
-	Log  *slog.Logger
+	Store Store
+	Go    func(func(context.Context)) bool // runs a function on a goroutine whose lifetime the caller manages
+	Log   *slog.Logger
 
 	mu      sync.Mutex
 	waiting []queuedNote
@@ -44,7 +44,7 @@ type queuedNote struct {
 // Enqueue queues t for writing, and returns at once. The channel is closed when the instance's copy of the ledger contains t. If the queue
 // overflows, the oldest notes are dropped, and their channels are never closed.
 func (s *InitWriter) Enqueue(t ProducerInit) (stored <-chan struct{}) {
-	w := queuedNote{t.note(s.Book.Mirror), make(chan struct{})}
+	w := queuedNote{t.note(s.Store.Mirror), make(chan struct{})}
 	s.mu.Lock()
 	s.waiting = append(s.waiting[max(len(s.waiting)-maxInitIDs, 0):], w)
 	idle := !s.writing
@@ -70,7 +70,7 @@ func (s *InitWriter) write(ctx context.Context) {
 		for i, w := range due {
 			notes[i] = w.note
 		}
-		for !s.Book.tryPutNotes(ctx, s.Log, notes...) {
+		for !s.Store.tryPutNotes(ctx, s.Log, notes...) {
 			if !backoff.Sleep(ctx, retryPause) {
 				return
 			}
@@ -87,10 +87,10 @@ func (s *InitWriter) write(ctx context.Context) {
 
 func (s *InitWriter) prune(ctx context.Context) {
 	var gone []*ledger.Note
-	for _, t := range obsoleteInits(s.Book.ProducerInits()) {
-		gone = append(gone, t.note(s.Book.Mirror).Tombstone())
+	for _, t := range obsoleteInits(s.Store.ProducerInits()) {
+		gone = append(gone, t.note(s.Store.Mirror).Tombstone())
 	}
-	if s.Book.tryPutNotes(ctx, s.Log, gone...) {
+	if s.Store.tryPutNotes(ctx, s.Log, gone...) {
 		s.prunedAt = time.Now()
 		s.writtenSincePrune = 0
 	}

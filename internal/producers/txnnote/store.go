@@ -14,9 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Store reads and writes the ledger notes about one mirror's transactional producers, which let those producers continue after a switch.
+// Store reads and writes the ledger notes that let one mirror's transactional producers continue after a switch.
 //
-// The notes use the mirror's name as their id, like the notes of the switch itself, and so share a ledger partition with them. An instance
+// These notes have the mirror's name as their id, as the notes of the switch itself do, so all are in one ledger partition. An instance
 // that has read a switch's decision or acknowledgement has therefore also read the notes that were written before it.
 type Store struct {
 	View   *ledger.View
@@ -25,7 +25,8 @@ type Store struct {
 }
 
 var (
-	// snapshotNote holds the state of the transactional ids at a switch. The note's subject contains the side that the clients moved to.
+	// snapshotNote holds the state of the transactional ids at a switch. The note's key says whether the clients moved to the source or to
+	// the destination.
 	snapshotNote = ledger.Declare[Snapshot]("txn-stay.*", ledger.PerMirror, "b025eb1")
 	// adoptionNote holds a transactional producer's identity after a switch.
 	adoptionNote = ledger.Declare[Adoption]("txn-adoption.*", ledger.PerMirror, "b025eb1")
@@ -40,13 +41,13 @@ func (b Store) In(now ledger.SyncedView) Store {
 	return b
 }
 
-// snapshotKey returns the part of a note's subject that identifies a transactional id within one switch's snapshot.
+// snapshotKey returns the part of a ledger note's key that identifies a transactional id within one switch's snapshot.
 func snapshotKey(s *Snapshot, id string) string {
 	hash := sha256.Sum256([]byte(id))
 	return fmt.Sprintf("%d.%x", s.Attempt, hash[:16])
 }
 
-// Snapshot returns the snapshot of the latest switch attempt towards a side, or nil.
+// Snapshot returns the snapshot of transactional ids from the latest switch attempt towards side (source or destination), or nil.
 func (b Store) Snapshot(side epoch.Side) (*Snapshot, error) {
 	return snapshotNote.With(side.String()).Get(b.View, b.Mirror)
 }
@@ -78,10 +79,11 @@ func (s *Snapshot) trim(room int) (dropped int, err error) {
 	return dropped, nil
 }
 
-// lastUses estimates when each transactional id was last used on the cluster that the clients leave. A coordinator reports a time only for
-// an id that has begun a transaction. But a sink has also just initialised the id that it will use next, and that id must be told apart
-// from thousands that the sink never uses again. Brokers issue producer ids in ascending blocks. So an id without a time counts as slightly
-// newer than the id with the next lower producer id.
+// lastUses estimates when each transactional id was last used on the cluster that the clients leave.
+//
+// A coordinator reports a time only for an id that has begun a transaction. But a Flink sink initialises its next id in advance. That id
+// has no time yet, and must still rank above thousands of ids that the sink never uses again. Brokers issue producer ids in ascending
+// blocks. So an id without a time counts as slightly newer than the id with the next lower producer id.
 func (s *Snapshot) lastUses() map[string]int64 {
 	ids := slices.DeleteFunc(slices.Collect(maps.Keys(s.IDs)), func(id string) bool { return s.IDs[id].Newest == nil })
 	slices.SortFunc(ids, func(a, b string) int { return cmp.Compare(s.IDs[a].Newest.ProducerID, s.IDs[b].Newest.ProducerID) })
@@ -98,13 +100,14 @@ func (s *Snapshot) lastUses() map[string]int64 {
 	return used
 }
 
-// Adoption returns the adoption of a transactional id after the switch that s describes, or nil. It takes no lock. The caller must not
-// change the result.
+// Adoption returns the ledger note that pairs a moved producer's old and new producer ids, or nil. id is the transactional id, and s
+// describes the switch. Adoption takes no lock. The caller must not change the result.
 func (b Store) Adoption(s *Snapshot, id string) (*Adoption, error) {
 	return adoptionNote.With(snapshotKey(s, id)).Shared(b.View, b.Mirror)
 }
 
-// PutAdoption stores an adoption. It returns when the instance's copy of the ledger contains the adoption.
+// PutAdoption stores the note that pairs a moved producer's old and new producer ids. It returns when the instance's copy of the ledger
+// contains the note.
 func (b Store) PutAdoption(ctx context.Context, s *Snapshot, id string, a Adoption) error {
 	return b.Writer.PutNotes(ctx, adoptionNote.With(snapshotKey(s, id)).New(b.Mirror, a))
 }
@@ -113,8 +116,8 @@ func (b Store) firstSequenceSubject(s *Snapshot, id string) ledger.Subject[first
 	return firstSequenceNote.With(snapshotKey(s, b.Mirror+"/"+id))
 }
 
-// firstSequence is the ledger note with the sequence number of the first batch that a moved transactional producer sent to one partition of
-// the new cluster. The broker expects that producer to begin at 0, so the proxy shifts the producer's sequence numbers by this number.
+// firstSequence is the ledger note with the sequence number of a moved transactional producer's first batch to one partition of the new
+// cluster. The broker expects that producer to begin at 0, so the proxy subtracts this number from the producer's sequence numbers.
 type firstSequence struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
@@ -161,8 +164,8 @@ func (b Store) PutFirstSequences(ctx context.Context, s *Snapshot, id string, al
 	return b.Writer.PutNotes(ctx, notes...)
 }
 
-// DeleteAdoptions deletes the adoptions and first sequence numbers of the given transactional ids. s is the snapshot of an earlier switch,
-// whose cluster the clients have left again.
+// DeleteAdoptions deletes the [Adoption] notes and first sequence numbers of the given transactional ids. s is the snapshot of an earlier
+// switch, to a cluster that the clients have since left.
 func (b Store) DeleteAdoptions(ctx context.Context, s *Snapshot, ids []string) error {
 	var gone []*ledger.Note
 	firsts := map[string]bool{}

@@ -63,15 +63,17 @@ type Snapshot struct {
 	IDs           map[string]IDState `json:"ids,omitempty"`
 }
 
-// SetLocalUnknown marks that the cluster that the clients move to did not describe its transactional ids either, so no [IDState] has a
-// Local holder. The flag is stored as an entry for the empty id, which brokers refuse, because earlier releases could not read a new field.
+// SetLocalUnknown marks that the new cluster did not describe its transactional ids either, so no [IDState] has a Local holder. The flag is
+// stored as an entry in IDs, because earlier releases could not read a new field. The entry has the empty transactional id, which no
+// producer can use.
 func (s *Snapshot) SetLocalUnknown() { s.IDs[""] = IDState{} }
 
 // maxClockSkew allows for the difference between the clocks of Lockstep and the brokers.
 const maxClockSkew = 2 * time.Second
 
 // HeldBeforeSwitch reports whether now, the current holder of a transactional id, already held the id before the switch. That is so if its
-// last transaction began before the switch. The caller then uses now in place of the [IDState.Local] that the cluster did not describe.
+// last transaction began before the switch. The result is always false unless [Snapshot.SetLocalUnknown] was called. If it is true, the
+// caller uses now in place of the missing [IDState.Local].
 func (s *Snapshot) HeldBeforeSwitch(now *producers.Holder) bool {
 	if _, unseen := s.IDs[""]; !unseen || now == nil {
 		// Either the holders at the switch are known, because [Snapshot.SetLocalUnknown] was not called, or the id has no holder now.
@@ -81,9 +83,9 @@ func (s *Snapshot) HeldBeforeSwitch(now *producers.Holder) bool {
 	return now.StartMillis > 0 && now.StartMillis < s.At.Add(-maxClockSkew).UnixMilli()
 }
 
-// IDState is the state of one transactional id at a switch: which producers held the id on the two clusters, and the producer id, epoch and
-// sequence numbers that the moving producer uses. The proxy needs it to let that producer continue on the new cluster, and to fence its
-// predecessors.
+// IDState is the state of one transactional id at a switch. It says which producers held the id on the two clusters, and which producer id,
+// epoch and sequence numbers the moving producer uses. The proxy needs it to let that producer continue on the new cluster, and to fence
+// its predecessors.
 type IDState struct {
 	// Local is the id's holder on this cluster before the switch. Newest is the id's latest holder on any cluster.
 	Local  *producers.Holder `json:"here,omitempty"`
@@ -100,7 +102,7 @@ type IDState struct {
 	// ReplacesLocal means that the moving producer is a successor of the producer in Local.
 	ReplacesLocal bool `json:"replaced,omitempty"`
 
-	formerClient *Identity // the value of Client before an adoption replaced it
+	formerClient *Identity // the value of Client before [IDState.AfterAdoption] replaced it
 }
 
 // Adoption is the ledger note that pairs a moved transactional producer's old producer id and epoch with those that the new cluster has
@@ -113,7 +115,8 @@ type Adoption struct {
 	Aborted bool `json:"aborted,omitempty"`
 }
 
-// AfterAdoption returns the state of the transactional id after the adoption a.
+// AfterAdoption returns the state of the transactional id after the new cluster has issued a producer id for the moved producer, as a
+// describes.
 func (p IDState) AfterAdoption(a Adoption) IDState {
 	p.formerClient = p.Client
 	p.Client = &a.Client
@@ -130,9 +133,9 @@ func (p IDState) mayBeInUse(i Identity) bool {
 	return covers(p.Client) || covers(p.formerClient)
 }
 
-// ClientIdentity returns the identity to send to a producer when this cluster's coordinator has issued the identity given. Both clusters
-// count producer ids from 0, so given could be mistaken for the moved producer's identity. In that case the producer id gets an alias bit,
-// because otherwise no successor could fence the moved producer.
+// ClientIdentity returns the producer id and epoch to send to a producer, in place of those that this cluster's coordinator has issued
+// (given). Both clusters count producer ids from 0, so given could be mistaken for the identity of the producer that moved in the switch.
+// In that case a high bit is set in the producer id, as an alias. Otherwise no successor could fence the moved producer.
 func (p IDState) ClientIdentity(given Identity) Identity {
 	if p.mayBeInUse(given) {
 		given.ID |= aliasBit
@@ -165,9 +168,12 @@ func (p IDState) Outdated(i Identity) bool {
 	return at.ID == p.Local.ProducerID && at.Epoch <= p.Local.Epoch
 }
 
-// Superseded reports whether the old cluster gave the moved producer the same producer id as i, with a later epoch. [IDState.Outdated] can
-// miss such predecessors, because the moved producer may still send an id from before an earlier switch. The result is valid only until a
-// producer initialises the transactional id on this cluster, because this cluster may issue the same producer id.
+// Superseded reports whether i belongs to a predecessor of the moved producer on the old cluster: i has the same producer id, but an
+// earlier epoch. [IDState.Outdated] can miss such predecessors, because the moved producer may still send an id from before an earlier
+// switch.
+//
+// The result is valid only until a producer initialises the transactional id on this cluster, because this cluster may issue the same
+// producer id.
 func (p IDState) Superseded(i Identity) bool {
 	return p.Newest != nil && i.WithoutAlias().ID == p.Newest.ProducerID && i.Epoch < p.Newest.Epoch
 }
@@ -180,7 +186,7 @@ type OldClusterState struct {
 	Written  Sequences // how many records the holder has written to each partition under its current epoch
 	Before   IDState   // the id's state at the earlier switch that moved the clients to the old cluster
 	Adoption *Adoption
-	First    Sequences // the sequence numbers that were learnt from the producer's first batches after its adoption
+	First    Sequences // the sequence numbers of the moved producer's first batches on the old cluster, where they had to be learnt
 
 	// [OldClusterState.ApplyInits] sets these fields.
 	started                 *Identity
@@ -213,9 +219,9 @@ func (l OldClusterState) newStateAfterLoss(local *producers.Holder) IDState {
 	switch {
 	case local == nil, p.Client == nil:
 	case p.Client.WithoutAlias().ID != local.ProducerID:
-		// The moving producer is not the local holder of the transactional id. It is the later of the two if it is known to have called
-		// InitProducerId on the lost cluster (started), or if the local holder has been idle since the clients left this cluster. The local
-		// holder must then be fenced.
+		// The moving producer is not the one that holds the transactional id on this cluster (local). It is local's successor if it is
+		// known to have called InitProducerId on the lost cluster (started). It is also the successor if local has been idle since the
+		// clients left this cluster. In both cases, local must be fenced.
 		p.ReplacesLocal = l.started != nil || was.idleSince(local)
 	case l.started != nil && *l.started != remote:
 		// Both clusters have issued the same producer id, and only the alias distinguishes the two producers.

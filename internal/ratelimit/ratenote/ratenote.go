@@ -15,15 +15,15 @@ import (
 var (
 	// limitNote holds the limit in bytes per second that a command has set.
 	limitNote = ledger.Declare[int64]("rate-limit", ledger.PerMirror, "b21f172")
-	// usageNote holds an instance's use of the limit in bytes per second. The note's id ends in the number of the lowest ledger partition
-	// that the instance owns.
+	// usageNote holds an instance's use of the limit in bytes per second. The note's id ends in the lowest number among the partitions of
+	// the ledger topic that are assigned to the instance.
 	usageNote = ledger.Declare[usage]("rate-use", ledger.PerMirror, "b21f172")
 )
 
 const (
-	// usageTTL is the age from which another instance's usage note in the ledger is ignored.
+	// usageTTL is how long another instance's usage, as published in the ledger, stays valid. An older entry is ignored.
 	usageTTL = 10 * time.Second
-	// publishInterval is how often an instance writes its usage note to the ledger.
+	// publishInterval is how often an instance writes to the ledger how much of the limit it uses.
 	publishInterval = 2 * time.Second
 )
 
@@ -50,11 +50,11 @@ func Set(ctx context.Context, w Writer, mirror string, limit *int64) error {
 	return w.PutNotes(ctx, limitNote.New(mirror, *limit))
 }
 
-// usage is the ledger note in which an instance publishes how much of a mirror's rate limit it uses. The other instances compute their
-// shares of the limit from these notes.
+// usage is the ledger entry in which an instance publishes how much of a mirror's rate limit it uses. The other instances compute their
+// shares of the limit from these entries.
 type usage struct {
 	At              time.Time `json:"at"`
-	OwnedPartitions int       `json:"owns"`           // the number of ledger partitions that the instance owns
+	OwnedPartitions int       `json:"owns"`           // the number of the ledger topic's partitions that are assigned to the instance
 	CaughtUpRate    int64     `json:"live"`           // bytes per second for partitions that are caught up
 	Throttled       bool      `json:"held,omitempty"` // whether the limit has made the instance wait, so that it could use a larger share
 }
@@ -64,20 +64,22 @@ type usage struct {
 func share(limit int64, own usage, others []usage) ratelimit.Rates {
 	spare := limit - own.CaughtUpRate
 	instances := int64(1)
-	wanting := int64(1)
+	throttled := int64(1)
 	owned := own.OwnedPartitions
 	for _, u := range others {
 		spare -= u.CaughtUpRate
 		instances++
 		owned += u.OwnedPartitions
 		if u.Throttled {
-			wanting++
+			throttled++
 		}
 	}
-	if owned < ledger.Partitions { // Some instance has not published its usage yet, so a share is reserved for that instance.
-		instances, wanting = instances+1, wanting+1
+	if owned < ledger.Partitions {
+		// The published entries don't cover all partitions of the ledger topic. So some instance has not published its usage yet, and a
+		// share is reserved for it.
+		instances, throttled = instances+1, throttled+1
 	}
-	return ratelimit.Rates{CaughtUp: max(own.CaughtUpRate+spare/instances, limit/instances, 1), All: max(own.CaughtUpRate+spare/wanting, limit/100, 1)}
+	return ratelimit.Rates{CaughtUp: max(own.CaughtUpRate+spare/instances, limit/instances, 1), All: max(own.CaughtUpRate+spare/throttled, limit/100, 1)}
 }
 
 // Sharer computes this instance's share of a mirror's limit in bytes per second, from the usage that all instances publish in the ledger.
@@ -100,7 +102,7 @@ func (s *Sharer) noteID(ledgerPartition int32) string {
 func (s *Sharer) Limiting() bool { return !s.own.At.IsZero() }
 
 // Step updates the limiter's rates, and publishes this instance's usage in the ledger if an update is due. The argument owned lists the
-// ledger partitions that this instance owns. Call Step at least once a second.
+// partitions of the ledger topic that are assigned to this instance. Call Step at least once a second.
 func (s *Sharer) Step(ctx context.Context, now time.Time, configured int64, owned []int32) error {
 	limit := Limit(s.View, s.Mirror, configured)
 	if limit <= 0 {

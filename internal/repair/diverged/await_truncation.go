@@ -11,8 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Which records of a log the other cluster lacks is known only after a mirror has truncated the log. After a switch, the mirror in the
-// opposite direction needs a moment to truncate each partition. Until then, any report about such a partition is incomplete.
+// A partition's diverged records are known only after a mirror has compared the two clusters' logs, and has truncated the copy. After a
+// switch, the mirror in the opposite direction needs a moment to do that for each partition. Until then, any report about the partition is
+// incomplete.
 
 // ErrNotCompared means that a partition's diverged records are not known yet, because no mirror has truncated the partition.
 var ErrNotCompared = errors.New("its log has not been compared with the other cluster's yet")
@@ -25,7 +26,8 @@ func AwaitsTruncation(view *ledger.View, p *ledger.Partition) bool {
 	case r == nil:
 		return false
 	case r.Log.Open() == nil:
-		// Nothing is mirrored yet. That can last long if the copy is being filled, or if the source has deleted the topic.
+		// Nothing has been mirrored yet. Don't expect a truncation if the copy is being filled, or has an error such as a deleted source
+		// topic. Both can last long.
 		return r.State == epoch.StateLogAlignment && r.Error == "" && view.Fill(p.Topic, p.Partition) == nil
 	case r.Log.Open().Kind != epoch.Native:
 		return false
@@ -40,8 +42,8 @@ func AwaitsTruncation(view *ledger.View, p *ledger.Partition) bool {
 // truncationWait is how long [AwaitTruncations] waits for the next partition to be truncated.
 const truncationWait = 20 * time.Second
 
-// AwaitTruncations waits until each of the partitions has a ledger entry and is truncated. It gives up if no further partition gets that
-// far within truncationWait, because it may be that no instance is running.
+// AwaitTruncations waits until each of the partitions has a ledger entry and is truncated. It gives up after truncationWait without
+// progress, because there may be no running instance.
 func AwaitTruncations(ctx context.Context, view *ledger.View, keys []partkey.Key) {
 	done := func(k partkey.Key) bool {
 		p := view.Partition(k.Topic, k.Partition)

@@ -1,13 +1,13 @@
 // Package diverged finds the records that Lockstep has truncated from a partition, after a failback or after an unclean leader election on
 // the source. Lockstep truncates by hiding batches, so the records stay in the broker's log until retention removes them.
 //
-// The ledger and the stamps (the source's offset and epoch in a mirrored batch's header) show which batches are hidden (scan.go). Batches
-// that clients wrote after a failover have no stamps. The offsets that clients saw for these batches follow from the stored description of
-// that failover, even if the ledger no longer describes that range of the log.
+// The mirror stores the source's offset and epoch in each batch's header. These headers and the ledger show which batches are hidden
+// (scan.go). Batches that clients wrote after a failover have ordinary headers. Their offsets, as clients saw them, are computed from the
+// stored description of that failover. That works even if the ledger no longer describes that range of the log.
 //
-// Every committed record of a hidden batch is reported (scan_result.go), with two exceptions that must both be proven. Either the visible
-// log has the same record (visible_batches.go), or the visible log had the record until retention or compaction removed it
-// (epoch_history.go).
+// Every committed record of a hidden batch is reported (scan_result.go), except in two cases, each of which needs proof:
+//   - Clients can read the same record in a visible batch (visible_batches.go).
+//   - Clients could read the same record until retention or compaction removed it (epoch_history.go).
 //
 // A record is reported only if there is evidence that the cluster in use lacks it. A log that no mirror has truncated yet gives no such
 // evidence (await_truncation.go). If the copy is behind its source, the record must be looked up on the source (lookup.go).

@@ -23,8 +23,8 @@ type visibleHistory struct {
 	failbacks   []failback
 	state       *ledger.PartitionState
 	hasFailover bool // the description of at least one failover is stored
-	// beganAsCopy means that the partition's first failback followed a failover. So the topic was created by a mirror, and has no records
-	// from before Lockstep managed it.
+	// beganAsCopy means that the partition had been mirrored and failed over before its first failback. So the topic has no records from
+	// before Lockstep managed it.
 	beganAsCopy bool
 
 	lastBatches  map[int16]batchPosition // the newest batch of each generation (the span number in a mirrored batch's header)
@@ -35,15 +35,17 @@ type visibleHistory struct {
 	adoptedEnd, adoptedData int64
 }
 
-// failback describes which batches an earlier failback of the partition has kept when it truncated the log. These are the batches that are
-// visible according to the field log, and that end at or before the offset in the field below.
+// failback describes which batches of a partition survived an earlier failback's truncation. It is used to prove that clients could still
+// read a batch after that failback.
 type failback struct {
-	log   *epoch.Log
+	// log is the partition's offset mapping before the failback. Only batches that are visible in it can have survived.
+	log *epoch.Log
+	// below is the offset at which the failback truncated the log.
 	below int64
 }
 
-// epochChange is a change of the leader epoch that a scan has found between two mirrored batches: epoch reached up to the offset end, and
-// next followed it. If clients have seen next, they could also see epoch up to end.
+// epochChange is a change of the leader epoch between two mirrored batches: the old epoch, its end offset, and the next epoch. It is used
+// to prove that clients once saw a record. If clients saw the next epoch, they also saw the old epoch up to that end.
 type epochChange struct {
 	next, epoch int32
 	end         int64
@@ -58,9 +60,9 @@ func newVisibleHistory(r *ledger.PartitionState, failovers []*restore.Failover) 
 			continue
 		}
 		newest = s
-		// A lineage is the id of one unbroken history of the log, and each failback ends a lineage. r.Past lists the ended lineages, each
-		// with the offset below which its records were kept. s.Lineage began with the failback after the failover s. So the lineage before
-		// s.Lineage shows what that failback has kept.
+		// Find the offset at which the failback after the failover s truncated the log. Each failback gives the log's history a new id,
+		// called its lineage. s.Lineage is the id that this failback has given. r.Past lists the earlier ids, each with the offset of its
+		// truncation. So the entry before s.Lineage has the offset.
 		for i, ended := range r.Past {
 			next := r.Lineage // the lineage that followed the ended lineage
 			if i+1 < len(r.Past) {
@@ -78,15 +80,16 @@ func newVisibleHistory(r *ledger.PartitionState, failovers []*restore.Failover) 
 	return b
 }
 
-// jumpedAfter reports whether the log jumped to the source's log start offset right after the generation gen began. A generation is the
-// number of a span (a range of the log).
+// jumpedAfter reports whether the log jumped to the source's log start offset right after the range with the number gen began. The ledger
+// numbers the ranges (spans) of a log consecutively.
 //
-// A log jumps if the source has deleted all records that the two clusters shared. The jump empties r.Past. But no other truncation lies in
-// between, so r.Cut still shows what the last failback has kept.
+// A log jumps if the source has deleted all records that the two clusters shared. The jump empties r.Past, the list of earlier truncations.
+// But no other truncation lies between that range and the jump, so r.Cut still shows what the last failback has kept.
 func (b *visibleHistory) jumpedAfter(gen int16) bool {
 	r := b.state
 	truncatedWithoutLineages := len(r.Past) == 0 && r.Cut != nil
-	// A jump replaces all spans. If the first span's generation doesn't directly follow gen, another truncation may lie in between.
+	// A jump replaces all ranges (spans) of the log. If the first range's number doesn't directly follow gen, another truncation may have
+	// happened in between.
 	return truncatedWithoutLineages && len(r.Log.Spans) > 0 && r.Log.Spans[0].Gen == (gen+1)&epoch.MaxGeneration
 }
 
@@ -120,8 +123,8 @@ func (b *visibleHistory) addBatch(h epoch.Batch, d *hiddenBatch, visible bool) {
 		if v != epoch.Live || pl.VEnd > s.below {
 			return false // The batch was already hidden before this failback, or the failback has truncated it.
 		}
-		// PEnd is the broker's offset at which the span's visible batches end, or -1 if that is unknown. Clients never saw a batch of the
-		// span beyond PEnd.
+		// PEnd is the broker's offset at which the visible batches of this span (range of the log) end, or -1 if that is unknown. It is set
+		// when the next span begins. Clients never saw a batch of the span beyond PEnd (M7).
 		end := s.log.Spans[pl.Span].PEnd
 		return end < 0 || h.P < end
 	})
@@ -143,8 +146,9 @@ func (b *visibleHistory) adoptedKept() int64 {
 	case len(r.Past) > 0 && !b.emptied && !b.beganAsCopy:
 		return r.Past[0].Below
 	case b.jumpedAfter(1) && !b.hasFailover && b.endsWithAdopted(r.Cut):
-		// A jump right after generation 1 has emptied r.Past. No failover is known, and only adopted batches were truncated. So r.Cut comes
-		// from the first failback, which kept everything below r.Cut.From.
+		// The log jumped to the source's log start offset right after its first failback, which has emptied r.Past. No failover is known,
+		// and only batches from before the takeover were truncated. So r.Cut comes from the first failback, which kept everything below
+		// r.Cut.From.
 		return r.Cut.From
 	}
 	return 0
@@ -176,8 +180,8 @@ func (b *visibleHistory) finish(all []hiddenBatch) {
 	}
 }
 
-// hadRecord reports whether the visible log once had the record at offset v of the hidden batch d. A transaction's record counts only if
-// the log had the commit marker too. The reason is that a failover leaves out open transactions, but keeps the records around them.
+// hadRecord reports whether clients could once read the record at offset v of the hidden batch d. A transaction's record counts only if the
+// visible log had the commit marker too. The reason is that a failover leaves out open transactions, but keeps the records around them.
 func (b *visibleHistory) hadRecord(d *hiddenBatch, v int64) bool {
 	switch {
 	case b.mayBeUnrelated(d):

@@ -57,13 +57,16 @@ type Source struct {
 // Imported is the result of `lockstep diverged import`. It counts how many of the file's records were written, and how many were skipped
 // for each reason.
 type Imported struct {
-	Records       int64 `json:"records"`           // written by this run; in a dry run, the records that would be written
-	WrittenBefore int64 `json:"written_before"`    // handled on this cluster by an earlier import, or by an append of late records
-	OnSource      int64 `json:"written_on_source"` // handled on the source by an earlier import or append
-	SentAgain     int64 `json:"sent_again"`        // sent again by their producers
-	Shown         int64 `json:"shown"`             // visible at their own offsets, so they never diverged
-	NotChosen     int64 `json:"not_chosen"`
-	Split         int64 `json:"split"` // skipped because only a part of their transaction was chosen
+	Records int64 `json:"records"` // written by this run; in a dry run, the records that would be written
+	// WrittenBefore counts the records that an earlier import or `lockstep late append` has written, or marked as written, on the
+	// destination.
+	WrittenBefore int64 `json:"written_before"`
+	// OnSource counts the records that an earlier import or append has written, or marked as written, on the source.
+	OnSource  int64 `json:"written_on_source"`
+	SentAgain int64 `json:"sent_again"` // sent again by their producers
+	Shown     int64 `json:"shown"`      // visible at their own offsets, so they never diverged
+	NotChosen int64 `json:"not_chosen"`
+	Split     int64 `json:"split"` // skipped because only a part of their transaction was chosen
 	// Compacted counts the records that were skipped in the CompactedTopics. BesideCompacted counts the records of other topics that were
 	// skipped because they may share a transaction with those records.
 	Compacted       int64    `json:"compacted,omitempty"`
@@ -404,13 +407,13 @@ func (im *Import) writableState(r writeback.Record) (*ledger.PartitionState, err
 	return p.Record, nil
 }
 
-// placeholderState returns an empty ledger state for a partition that this cluster's ledger lacks, but that the other site mirrors from
-// this cluster. That happens if the clients were switched back before this cluster had mirrored the partition. For any other partition it
-// returns the error otherwise, because the partition may be unrelated to the export.
-func (im *Import) placeholderState(ctx context.Context, r writeback.Record, otherwise error) (*ledger.PartitionState, error) {
+// placeholderState returns an empty ledger state for a partition that is missing from this cluster's ledger, if the other site mirrors the
+// partition from this cluster. The entry is missing if the clients were switched back before this cluster had mirrored the partition. For
+// any other partition, placeholderState returns notFound, because the partition may be unrelated to the export.
+func (im *Import) placeholderState(ctx context.Context, r writeback.Record, notFound error) (*ledger.PartitionState, error) {
 	s, err := im.source(ctx, im.PairedMirror)
 	if s == nil || s.Ledger == nil || s.Ledger.Partition(r.Topic, r.Partition) == nil {
-		return nil, cmp.Or(err, otherwise)
+		return nil, cmp.Or(err, notFound)
 	}
 	return &ledger.PartitionState{Mirror: im.PairedMirror, Topic: r.Topic, Partition: r.Partition}, nil
 }

@@ -58,24 +58,25 @@ func (r *Reader) Scan(ctx context.Context, view *ledger.View, p *ledger.Partitio
 	if p.Err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, p.Err)
 	}
-	scan := func(rec *ledger.PartitionState) (*scanResult, error) {
-		if rec != p.Record {
+	scan := func(state *ledger.PartitionState) (*scanResult, error) {
+		if state != p.Record {
 			r.failovers = nil // the ledger entry has changed, perhaps by a failover or a failback
 		}
-		return r.scan(ctx, rec, out.log)
+		return r.scan(ctx, state, out.log)
 	}
 	f, err := scanUntilStable(p.Record, scan, func() (*ledger.PartitionState, error) { return newestState(ctx, view, out.key) })
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", out.key, err)
 	}
-	rec := f.history.state
-	if rec.State != epoch.StateStopped {
+	state := f.history.state
+	if state.State != epoch.StateStopped {
 		f.onSource = func(ctx context.Context, id recordIdentity) (bool, error) {
-			return r.onSource(ctx, rec.Mirror, out.key, id)
+			return r.onSource(ctx, state.Mirror, out.key, id)
 		}
 	}
 	if p.Record.Log.Open() != nil && AwaitsTruncation(view, p) {
-		// if nothing is mirrored yet, the scan itself has set the error if the log has records
+		// The mirror has yet to truncate this log. A log without any mirrored range needs no check here, because the scan has already set
+		// the error if that log has records.
 		f.incomplete = ErrNotCompared
 	}
 	out.result = f
@@ -110,12 +111,12 @@ func (r *Reader) dial(ctx context.Context, mirror string) *sourceLookup {
 // rebuilds a compacted log.
 const maxScans = 8
 
-// scanUntilStable repeats a scan until the partition's ledger entry has the same spans before and after the scan. Spans are the ranges of
-// the log that clients see. With an outdated entry, all batches of a newer span would seem hidden, and would be exported as diverged
-// although clients can read them.
-func scanUntilStable(rec *ledger.PartitionState, scan func(*ledger.PartitionState) (*scanResult, error), newest func() (*ledger.PartitionState, error)) (*scanResult, error) {
+// scanUntilStable repeats a scan until the partition's ledger entry lists the same visible ranges of the log (spans) before and after the
+// scan. With an outdated entry, all batches of a newer range would seem hidden. They would be exported as diverged, although clients can
+// read them.
+func scanUntilStable(state *ledger.PartitionState, scan func(*ledger.PartitionState) (*scanResult, error), newest func() (*ledger.PartitionState, error)) (*scanResult, error) {
 	for range maxScans {
-		f, err := scan(rec)
+		f, err := scan(state)
 		if err != nil || len(f.hidden) == 0 {
 			return f, err
 		}
@@ -123,10 +124,10 @@ func scanUntilStable(rec *ledger.PartitionState, scan func(*ledger.PartitionStat
 		if err != nil {
 			return nil, err
 		}
-		if sameSpans(rec, now) {
+		if sameSpans(state, now) {
 			return f, nil
 		}
-		rec = now
+		state = now
 	}
 	return nil, errors.New("its mirror began anew each time that the log was read: pause the topic, and run this command again")
 }
@@ -138,9 +139,11 @@ func sameSpans(a, b *ledger.PartitionState) bool {
 	y := b.Log.Open()
 	switch {
 	case a.Lineage != b.Lineage || a.Log.LastGen != b.Log.LastGen:
-		return false // The log has begun a new history (Lineage), or the mirror has a new number for its batches (LastGen).
+		// The log's history has a new id (Lineage), as after a failback. Or the mirror has a new number for the batches that it writes
+		// (LastGen).
+		return false
 	case x == y:
-		return true // Neither entry has a span, or both share the newest span.
+		return true // Neither entry describes any range of the log, or both point to the same newest range.
 	}
 	return x != nil && y != nil && *x == *y
 }
@@ -163,15 +166,15 @@ func newestState(ctx context.Context, view *ledger.View, k partkey.Key) (*ledger
 	return p.Record, p.Err
 }
 
-func (r *Reader) scan(ctx context.Context, rec *ledger.PartitionState, physical writeback.Log) (*scanResult, error) {
-	id, compacted, err := r.describeTopic(ctx, rec.Topic)
+func (r *Reader) scan(ctx context.Context, state *ledger.PartitionState, physical writeback.Log) (*scanResult, error) {
+	id, compacted, err := r.describeTopic(ctx, state.Topic)
 	if err == nil && r.failovers == nil {
 		r.failovers, err = restore.ReadFailovers(ctx, r.cl)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return newScan(rec, r.failovers.Of(id, rec.Partition), compacted).run(ctx, physical)
+	return newScan(state, r.failovers.Of(id, state.Partition), compacted).run(ctx, physical)
 }
 
 func (r *Reader) describeTopic(ctx context.Context, topic string) (_ ledger.ID, compacted bool, _ error) {
@@ -193,8 +196,8 @@ type Partition struct {
 	result *scanResult
 }
 
-// Unknown returns the number of batches for which it is unknown at which offsets clients saw them. Such batches were written directly at
-// the brokers, or were written by clients after a failover whose description no longer exists.
+// Unknown returns the number of batches whose offsets, as clients saw them, can't be determined. Such batches were written directly at the
+// brokers, or were written by clients after a failover whose description no longer exists.
 func (p *Partition) Unknown() int { return p.result.unknown }
 
 // Incomplete returns the reason why the partition may have more diverged records than [Partition.Each] has found. It returns nil if the

@@ -44,7 +44,7 @@ type hiddenBatch struct {
 	// earlier means that the batch belongs to an earlier log of the partition, which the present log has replaced as a whole.
 	earlier bool
 	adopted bool // the batch was written before Lockstep took the topic over
-	kept    bool // the next failback after the batch was written did not truncate it
+	kept    bool // kept means that the batch survived the first failback after it was written.
 
 	uncommitted bool           // the batch's transaction was aborted, or has not ended
 	marker      *batchPosition // the position of the commit marker of the batch's transaction
@@ -81,9 +81,9 @@ func newScan(r *ledger.PartitionState, failovers []*restore.Failover, compacted 
 		scanResult: &scanResult{log: &whole, start: r.Log.Start, compacted: compacted, history: newVisibleHistory(r, failovers)},
 		failovers:  failovers, open: map[int64][]int{},
 	}
-	// The first batches that the mirror didn't write may be from before Lockstep took the topic over, when clients saw the brokers'
-	// offsets. The ledger may no longer describe them, so without a clientRange they would look like direct writes at the brokers. A log
-	// that a failback has taken over has a Lineage, the id of its history.
+	// If a failback has taken this topic over, the log has a Lineage (the id of its history). The log may then begin with batches from
+	// before the takeover, when clients saw the brokers' offsets. The ledger may no longer describe these batches. Without a clientRange,
+	// they would be mistaken for direct writes at the brokers.
 	if all := whole.Spans; len(all) > 0 && r.Lineage != "" && mayHaveAdopted(&all[0]) {
 		s.clientRange = &clientRange{adopted: true}
 	}
@@ -95,17 +95,17 @@ func newScan(r *ledger.PartitionState, failovers []*restore.Failover, compacted 
 func mayHaveAdopted(first *epoch.Span) bool {
 	switch {
 	case first.PStart > 0:
-		return true // The span begins above the broker's offset 0, so such batches may precede it.
+		return true // The first range begins above the broker's offset 0, so older batches may precede it.
 	case first.PEnd == 0:
-		return true // The span has no visible batches, so all batches that it covers may be from before the takeover.
+		return true // The first range has no visible batches, so all batches in it may be from before the takeover.
 	}
-	// A failover raises the leader epochs (Bump) of the span that it opens for clients' writes. So a span of clients' writes with a Bump of
-	// 0 is the topic as Lockstep took it over.
+	// After a failover, the proxy adds a positive number (Bump) to the leader epochs of clients' writes. So a range of clients' writes with
+	// a Bump of 0 is from before Lockstep took the topic over.
 	return first.Kind == epoch.Native && first.Bump == 0
 }
 
-// header returns [logread.Header] of b. For a batch whose records the mirror has renumbered, it adds the number of offsets that clients
-// see.
+// header returns [logread.Header] of b. If the mirror has renumbered the batch's records to remove holes, header also sets VCount, the
+// number of offsets that clients see.
 func header(b protocol.Batch) epoch.Batch {
 	h := logread.Header(b)
 	if h.VCount == 0 {
@@ -176,8 +176,11 @@ func (z *clientRange) endsAtVisibleBatch() bool { return z != nil && z.end == 0 
 // willBecomeVisible reports whether a batch is hidden only because the mirror has not made it visible yet. Such a batch was not truncated,
 // so it has not diverged.
 //
-// The mirror writes batches under a new generation (span number) before it stores their span in three cases: when it rebuilds a compacted
-// topic, when it writes its buffered records at a failover, and when it writes batches again after a change of the leader epoch.
+// Each mirrored batch has a generation number in its header. The batch becomes visible when the ledger gets a span (range of the log) with
+// that number. The mirror writes batches before their span in three cases:
+//   - It rebuilds a compacted topic.
+//   - It writes its buffered records at a failover.
+//   - It writes batches again after a change of the leader epoch.
 func willBecomeVisible(r *ledger.PartitionState, h epoch.Batch) bool {
 	open := r.Log.Open()
 	switch {
@@ -204,8 +207,8 @@ func (s *scan) firstSpanStart() int64 {
 	return s.log.Spans[0].PStart
 }
 
-// enterClientRange sets s.clientRange from the newest failover at or below the broker's offset p, if the scan has not passed that failover
-// yet.
+// enterClientRange updates s.clientRange when the scan, at the broker's offset p, reaches records that clients wrote after a failover. If
+// the scan has passed several failovers since the last call, the newest failover applies.
 func (s *scan) enterClientRange(p int64) {
 	for i, d := range slices.Backward(s.failovers) {
 		if d.Span.PStart <= p {
@@ -245,8 +248,8 @@ func (s *scan) locateBatch(h epoch.Batch, pl epoch.Placed, visible bool) hiddenB
 		}
 		d.batchPosition = batchPosition{h.V, pl.VEnd, h.Epoch, Mirrored}
 		if !d.earlier && pl.Span >= 0 {
-			// The batch lies within a span (otherwise pl.Span is -1). But if its generation is older than the first span's, the batch was
-			// written for a log that has since been replaced.
+			// pl.Span is -1 for a batch outside all spans (ranges of the log). A batch inside a span may still belong to a log that has
+			// since been replaced. Its generation number is then older than the first span's number.
 			d.earlier = s.log.Spans[0].Kind == epoch.Mirrored && isNewerGeneration(s.log.Spans[0].Gen, h.Gen)
 		}
 	case s.ofNativeSpan(pl, visible, inClientRange):
@@ -262,8 +265,8 @@ func (s *scan) locateBatch(h epoch.Batch, pl epoch.Placed, visible bool) hiddenB
 	return d
 }
 
-// ofNativeSpan reports whether pl has the offsets at which clients saw a batch that the mirror didn't write. pl must come from a native
-// span, which is a range of clients' writes that the ledger still describes.
+// ofNativeSpan reports whether a batch that clients wrote lies in a native span, which is a range of clients' writes that the ledger still
+// describes. If so, pl has the offsets at which clients saw the batch.
 func (s *scan) ofNativeSpan(pl epoch.Placed, visible, inClientRange bool) bool {
 	switch {
 	case pl.Span < 0 || s.log.Spans[pl.Span].Kind != epoch.Native || pl.V < 0:
@@ -271,8 +274,8 @@ func (s *scan) ofNativeSpan(pl epoch.Placed, visible, inClientRange bool) bool {
 	case visible || !inClientRange:
 		return true // Clients still see the batch at these offsets, or no clientRange gives it other offsets.
 	}
-	// After a truncation, a native span also covers the batches of the later spans that were removed. So use the span only if it began
-	// after the clientRange.
+	// A truncation removes later spans from the ledger, so their batches seem to lie in the native span before them. So use the span's
+	// offsets only if the span began after s.clientRange.
 	return s.clientRange.start < s.log.Spans[pl.Span].PStart
 }
 
@@ -289,7 +292,7 @@ func (s *scan) beyondClientRange(p int64) bool {
 	return i >= 0 && s.log.Spans[i].PStart > s.clientRange.start
 }
 
-// isNewerGeneration reports whether the generation (span number) a was assigned after b. The numbers wrap around.
+// isNewerGeneration reports whether generation a was assigned after generation b. Generations number the ranges of a log, and wrap around.
 func isNewerGeneration(a, b int16) bool {
 	d := (int32(a) - int32(b)) & 0x7fff
 	return d > 0 && d < 0x4000

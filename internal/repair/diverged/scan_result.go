@@ -48,7 +48,8 @@ func (f *scanResult) each(ctx context.Context, physical writeback.Log, each func
 	records := func(d *hiddenBatch, b protocol.Batch) error {
 		var commit int64
 		if d.marker != nil {
-			commit = max(d.marker.v, d.vEnd) // for a marker beyond the span's end, only the broker's offset is known
+			// If the marker lies beyond the range that the ledger describes, marker.v is only the broker's offset, and may be too low.
+			commit = max(d.marker.v, d.vEnd)
 		}
 		return eachRestoredRecord(b, d.v, d.epoch, commit, func(r writeback.Record) error {
 			if f.removedByCleanup(d, r.Offset) {
@@ -110,24 +111,24 @@ func (f *scanResult) provenMissing(ctx context.Context, d *hiddenBatch, id recor
 	return !has
 }
 
-// truncatedAsUnshared reports whether a failback has truncated the record at offset v because the source's log ended before it. That proves
+// truncatedAsUnshared reports whether a failback has truncated the record at offset v because the source's log ended before v. That proves
 // that the source lacks the record.
 //
-// A failback also truncates records that the source has, in two cases: when it replaces the whole log, and when the records follow the
-// first record of a transaction that it can't keep (R7).
+// A truncation alone is no proof, because a failback may also truncate records that the source has. It does so when it replaces the whole
+// log. It also does so when it must remove a whole transaction, and truncates from the transaction's first record (R7).
 func (f *scanResult) truncatedAsUnshared(d *hiddenBatch, v int64) bool {
 	truncation := f.history.state.Cut
 	if d.origin != Native || d.earlier {
 		// The record was not written by a client on this cluster (Native), or it belongs to a log that was replaced as a whole (earlier).
 		return false
 	}
-	// truncation describes the latest failback, and is nil if that is unknown. Below truncation.Same, records were truncated only because
-	// of a transaction.
+	// truncation describes the latest failback, or is nil if unknown. Both clusters had the same records below truncation.Same. The
+	// failback has truncated such records only to remove a whole transaction.
 	return truncation != nil && v >= truncation.Same
 }
 
-// removedByCleanup reports whether the record at offset v of a hidden batch had a visible duplicate, which retention or compaction has
-// removed. Such a record has not diverged.
+// removedByCleanup reports whether clients could read the record at offset v in another batch, until retention or compaction removed it.
+// The hidden batch d then holds only a duplicate, which has not diverged.
 func (f *scanResult) removedByCleanup(d *hiddenBatch, v int64) bool {
 	// Retention has deleted the offset if it lies below the log start offset, or before the first visible batch.
 	trimmed := v < f.start || (len(f.visible.runs) > 0 && v < f.visible.runs[0].v)

@@ -74,7 +74,7 @@ func (s *Source) Append(ctx context.Context, a AppendOptions) (bad []Range, _ er
 	for _, linked := range groupByTransactions(ranges, units.Linked()) {
 		for _, g := range linked {
 			if why := a.checkTarget(g, targets[g.Topic]); why != nil && !g.empty() {
-				// refuse only if a record would be written; markers and aborted records don't count
+				// Report the problem only if the range has a record to append. Transaction markers and aborted records don't count.
 				g.Err = g.eachMissing(ctx, s.View, func(writeback.Record) error { return why })
 				g.refused = true
 			} else if g.scan != nil && g.scan.destination != nil {
@@ -104,7 +104,8 @@ func (g *Range) eachMissing(ctx context.Context, view *ledger.View, f func(write
 	})
 }
 
-// groupByTransactions groups the ranges that share transactions. Otherwise it keeps the order of the ranges.
+// groupByTransactions puts ranges into the same group if a transaction has records in both. Apart from that, it keeps the order of the
+// ranges.
 func groupByTransactions(ranges []*Range, linked [][]partkey.Key) (all [][]*Range) {
 	parent := map[partkey.Key]partkey.Key{}
 	root := func(k partkey.Key) partkey.Key {

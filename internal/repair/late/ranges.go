@@ -71,7 +71,8 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	l.start = listOffsets(ctx, p, topics, logread.Start)
 	l.high = listOffsets(ctx, p, topics, logread.HighWatermark)
 	l.divergeOffsets = latenote.DivergeOffsets(ctx, kadm.NewClient(cl), led)
-	// Read the source's ledger after the end offsets. The ledger then shows any failback that has moved these offsets.
+	// Read the source's ledger after the source's end offsets. If a failback has changed these offsets, the ledger then shows that
+	// failback.
 	l.ledger, err = SourceLedger(ctx, s.Client)
 	if err != nil {
 		return nil, err
@@ -104,14 +105,14 @@ func (s *Source) chooseTopics(
 			topics = append(topics, name)
 		}
 	}
-	for name, recs := range stopped {
+	for name, states := range stopped {
 		if _, listed := l.meta.Topics[name]; !listed {
 			// only a Metadata request that names the topic distinguishes a missing right from a missing topic
 			t, err := ask.Topic(ctx, cl, name)
 			t.Err = err
 			l.meta.Topics[name] = t
 		}
-		for _, r := range recs {
+		for _, r := range states {
 			if p, ok := l.meta.Topics[name].Partitions[r.Partition]; ok && p.Leader >= 0 {
 				led = append(led, r)
 			}
@@ -136,8 +137,9 @@ func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.Par
 	}
 	t := l.meta.Topics[topic]
 	rulesOutGains := func(g Range) bool {
-		// After a failback, the source's additional partitions hold copies of this cluster's records. A range's error may also apply to
-		// these partitions, unless the error only says that one partition's leader doesn't respond.
+		// A failed-over partition can rule out late records in the topic's never mirrored partitions. If the source has failed back, these
+		// partitions hold copies of the destination's records. An error may apply to them too, unless it only says that one partition's
+		// leader doesn't respond.
 		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errNoResponse))
 	}
 	if t.Err != nil || s.mirrorsFromDestination(l, topic) || slices.ContainsFunc(out, rulesOutGains) {
@@ -170,9 +172,9 @@ func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.Par
 	return out
 }
 
-// excludeOwnRecords adjusts the range of a partition that was never mirrored to this cluster. Records that the source has mirrored from
-// this cluster are not late, and appending them would duplicate them. self is this cluster's id. theirs is the partition's entry in the
-// source's ledger, or nil.
+// excludeOwnRecords adjusts the range of a partition that was never mirrored to the destination. The source may have mirrored this
+// partition's records from the destination. Such records are not late, and appending them would duplicate them. self is the destination's
+// cluster id. theirs is the partition's entry in the source's ledger, or nil.
 func (g *Range) excludeOwnRecords(self string, theirs *ledger.Partition) {
 	if g.state == nil {
 		return // This cluster's ledger has no STOPPED partition of the topic.
@@ -191,7 +193,8 @@ func (g *Range) excludeOwnRecords(self string, theirs *ledger.Partition) {
 	}
 }
 
-// mirrorsFromDestination reports whether the source's topic is a copy of this cluster's topic, so that its records came from this cluster.
+// mirrorsFromDestination reports whether the source's topic may be a copy of the destination's topic. Its records then came from the
+// destination.
 func (s *Source) mirrorsFromDestination(l *sourceSnapshot, topic string) (copies bool) {
 	if l.ledger == nil || s.View.HasTopic(topic) {
 		return false
@@ -226,7 +229,7 @@ func (s *Source) stoppedRange(l *sourceSnapshot, r *ledger.PartitionState) Range
 	g.progressNote = func(next, records int64) *ledger.Note {
 		return latenote.AppendedNote.New(r.Key(), latenote.Appended{FailoverAt: r.Left.At, Next: next, Records: records})
 	}
-	fork, responded := l.divergeOffsets[r.Key()]
+	divergeOffset, responded := l.divergeOffsets[r.Key()]
 	_, unread := latenote.SeenNote.Get(s.View, r.Key())
 	switch {
 	case r.SourceCluster != "" && l.meta.Cluster != r.SourceCluster:
@@ -235,7 +238,8 @@ func (s *Source) stoppedRange(l *sourceSnapshot, r *ledger.PartitionState) Range
 		g.FailedBack = true
 	case s.View.WritesBlocked(s.View.Partition(r.Topic, r.Partition)): // clients may still use the source, so its newer records are not late
 		g.Err = errSourceInUse
-	case unread != nil: // the unreadable note may say that the source has failed back, and so holds this cluster's own records
+	case unread != nil:
+		// The note can't be read. It may say that the source has failed back, and now holds copies of the destination's records.
 		g.Err = unread
 	case errors.Is(t.Err, kerr.UnknownTopicOrPartition):
 		g.Deleted = true
@@ -246,7 +250,7 @@ func (s *Source) stoppedRange(l *sourceSnapshot, r *ledger.PartitionState) Range
 	case !responded:
 		g.Err = errNoResponse
 	default:
-		g.divergeOffset = fork
+		g.divergeOffset = divergeOffset
 		g.readProgress = func() (latenote.Appended, error) { return latenote.AppendedOf(s.View, r) }
 		g.setOffsets(l, r.Left.Epoch)
 	}
@@ -274,8 +278,8 @@ func (g *Range) setOffsets(l *sourceSnapshot, e int32) {
 	for _, t := range g.openTxns {
 		from = min(from, t.First)
 	}
-	// Skip the offsets that are already appended only if the leader epoch is unchanged. A new leader may have lost the appended records,
-	// and reused their offsets. Each record must then be checked by itself.
+	// If the source's leader epoch is unchanged, skip the offsets that are already appended. Otherwise a new leader may have lost these
+	// records, and reused their offsets. Each record must then be checked by itself.
 	g.leaderEpoch = l.meta.Topics[g.Topic].Partitions[g.Partition].LeaderEpoch
 	if g.leaderEpoch == e {
 		from = max(from, done.Next)

@@ -28,7 +28,7 @@ const responseTimeout = 30 * time.Second
 type Range struct {
 	Topic     string
 	Partition int32
-	// Err says why the partition can't be read. The range is empty then.
+	// Err says why the partition's late records can't be read or appended.
 	Err error
 	// Deleted reports that the source no longer has the topic. The range is empty then.
 	Deleted bool
@@ -40,12 +40,12 @@ type Range struct {
 	Undecided int64
 	// Gone counts the offsets that the source deleted before their records were mirrored or appended.
 	Gone int64
-	// Appended counts the records that have already been appended to this cluster.
+	// Appended counts the records that have already been appended to the destination.
 	Appended int64
-	// SentAgain counts the records that this cluster already has because their producers sent them again. The count grows while the range
-	// is read.
+	// SentAgain counts the records that the destination already has, because their producers sent them again. The count grows while the
+	// range is read.
 	SentAgain int64
-	// FailedBack reports that the source now mirrors from this cluster. The range is empty then.
+	// FailedBack reports that the source has failed back, and now copies the destination. The range is empty then.
 	FailedBack bool
 
 	// divergeOffset is the offset from which the source's log differs from the copy. Below it, only the records of openTxns are late.
@@ -116,8 +116,8 @@ func (c clients) close() {
 	c.destination.Close()
 }
 
-// Read calls the function each for every late record of the selected partitions, in order. It calls done after each partition that it has
-// finished. A record is valid only during the call. Read returns the ranges that have an error.
+// Read passes every late record of the selected partitions to the callback each, in order. It calls done after each finished partition. A
+// record is valid only during the callback. Read returns the ranges that have an error.
 func (s *Source) Read(ctx context.Context, each func(writeback.Record) error, done func(Range)) (bad []Range, _ error) {
 	c, err := s.connect()
 	if err != nil {

@@ -21,11 +21,12 @@ import (
 // rangeScan is the result of the first pass over a range of late records: the transaction markers in the range, and the records that
 // producers have sent again. The second pass uses it to decide which records to append.
 type rangeScan struct {
-	source       writeback.Log
-	destination  writeback.Log         // nil if the destination lacks the partition
-	markers      map[int64][]txnMarker // by producer id, in order
-	retries      writeback.Retries
-	decidedBelow int64 // below this offset, no late record belongs to an open transaction
+	source      writeback.Log
+	destination writeback.Log         // nil if the destination lacks the partition
+	markers     map[int64][]txnMarker // by producer id, in order
+	retries     writeback.Retries
+	// decidedBelow is the offset at which the first open transaction with late records begins, or the end of the range.
+	decidedBelow int64
 }
 
 // txnMarker is the offset and the outcome of a transaction marker on the source. It shows whether the producer's preceding late records are
@@ -69,8 +70,8 @@ func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Writt
 
 var errChanged = errors.New("the source's log got a new leader epoch while it was read, by an election or a failback: run the command again")
 
-// batches calls f for each batch of the range. It fails at a batch with a later leader epoch than the range's, because that batch has
-// replaced the original records. After a failback, such a batch is a copy of this cluster's own records.
+// batches calls f for each batch of the range. It fails if a batch has a later leader epoch than the source had when the range was
+// determined. Such a batch has replaced the original records, and after a failback it is a copy of the destination's own records.
 func (g *Range) batches(ctx context.Context, f func(protocol.Batch) error) error {
 	return g.scan.source.Batches(ctx, g.From, g.To, func(b protocol.Batch) error {
 		if g.leaderEpoch >= 0 && b.PartitionLeaderEpoch() > g.leaderEpoch {
@@ -120,7 +121,7 @@ type recordStatus uint8
 
 const (
 	missing     recordStatus = iota
-	sentAgain                // the record's producer has sent it again, to this cluster
+	sentAgain                // the record's producer has sent it again, to the destination
 	writtenBack              // an earlier append or import has handled the record
 )
 

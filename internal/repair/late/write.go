@@ -100,7 +100,8 @@ func (a *appender) write(ctx context.Context, all []*Range) (at int, err error) 
 	var open []*rangeProgress
 	for i, g := range all {
 		t := &rangeProgress{g: g}
-		t.stored, err = g.readProgress() // read the progress again, because another run may have continued until the writer fenced it
+		// Read the progress again. Another run may have appended more records before this run's writer fenced it.
+		t.stored, err = g.readProgress()
 		if err != nil {
 			return i, err
 		}

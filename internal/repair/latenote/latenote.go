@@ -1,5 +1,6 @@
-// Package latenote defines the ledger notes about late records, which the former source has and a STOPPED partition lacks. The instance
-// that mirrored the partition stores how far the late records reach. `lockstep late` stores how far it has appended them.
+// Package latenote defines the ledger notes about late records. These are records that the former source has, and that a STOPPED partition
+// lacks. The instance that mirrored the partition stores the offset at which the late records end. `lockstep late` stores how far it has
+// appended them.
 package latenote
 
 import (
@@ -28,8 +29,8 @@ type Seen struct {
 	From       int64     `json:"from"` // the first offset of the source that was not mirrored
 	End        int64     `json:"end"`  // the source's high watermark
 	At         time.Time `json:"at"`   // when End was first observed
-	// FailedBack is set once the source mirrors from this cluster. The failback has then truncated the late records, and the source's log
-	// grows only by copies of this cluster's records.
+	// FailedBack is set once the former source has failed back, which truncates its late records. From then on, its log grows only by
+	// mirrored records, which are not late.
 	FailedBack bool `json:"over,omitempty"`
 }
 
@@ -91,8 +92,9 @@ func CountOf(v *ledger.View, r *ledger.PartitionState) *Count {
 	return &Count{Offsets: max(s.End-max(s.From, a.Next), 0), SourceEnd: max(s.End, a.Next), Seen: s.At, Appended: a.Records}
 }
 
-// FailedBack reports whether the source has mirrored a partition from the cluster self since the partition failed over to self. ours is the
-// partition's state in self's ledger. theirs is its entry in the source's ledger, or nil.
+// FailedBack reports whether a partition's former source has failed back since the partition failed over to the cluster self. That is so if
+// the former source has since mirrored the partition from self. ours is the partition's state in self's ledger. theirs is its entry in the
+// former source's ledger, or nil.
 func FailedBack(self string, ours *ledger.PartitionState, theirs *ledger.Partition) bool {
 	if theirs == nil || theirs.Record == nil {
 		return false
@@ -108,13 +110,13 @@ func FailedBack(self string, ours *ledger.PartitionState, theirs *ledger.Partiti
 	return r.Left != nil && (r.Left.Epoch > ours.Left.Epoch || r.Left.At.After(ours.Left.At))
 }
 
-// DivergeOffsets returns, by the partitions' ledger keys, the offset from which the source's log differs from the copy. Normally that is
-// the offset at which the failover ended the mirroring. It is lower if the source lost the end of its log in a crash, and reused the
-// offsets for new records. A partition is missing from the result if the source didn't respond for it.
-func DivergeOffsets(ctx context.Context, source *kadm.Client, recs []*ledger.PartitionState) map[string]int64 {
+// DivergeOffsets returns, for each partition, the offset from which the source's log differs from the copy. Normally that is the offset at
+// which the failover ended the mirroring. It is lower if the source lost the end of its log in a crash, and reused the offsets for new
+// records. The result's keys are the partitions' keys in the ledger. A partition is missing if the source didn't respond for it.
+func DivergeOffsets(ctx context.Context, source *kadm.Client, states []*ledger.PartitionState) map[string]int64 {
 	out := map[string]int64{}
 	var req kadm.OffsetForLeaderEpochRequest
-	for _, r := range recs {
+	for _, r := range states {
 		if r.Left.Epoch < 0 {
 			out[r.Key()] = r.Left.Offset
 			continue
@@ -125,22 +127,22 @@ func DivergeOffsets(ctx context.Context, source *kadm.Client, recs []*ledger.Par
 		return out
 	}
 	got, _ := source.OffsetForLeaderEpoch(ctx, req) // use the responses that have arrived, even if some brokers failed
-	for _, r := range recs {
+	for _, r := range states {
 		a, ok := got[r.Topic][r.Partition]
 		if !ok || a.Err != nil {
 			continue
 		}
-		fork := r.Left.Offset
+		offset := r.Left.Offset
 		if a.EndOffset >= 0 {
-			fork = min(fork, a.EndOffset)
+			offset = min(offset, a.EndOffset)
 			// If the source has lost whole leader epochs, its response is for an older epoch than the requested one.
 			for _, e := range r.Log.Chain {
 				if a.LeaderEpoch >= 0 && e.Epoch > a.LeaderEpoch {
-					fork = min(fork, e.Start)
+					offset = min(offset, e.Start)
 				}
 			}
 		}
-		out[r.Key()] = fork
+		out[r.Key()] = offset
 	}
 	return out
 }

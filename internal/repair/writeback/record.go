@@ -45,8 +45,9 @@ func (r Record) size() int {
 	return n
 }
 
-// Records calls f for each record of a batch. The batch's header must not contain the mirror's stamp (the encoded source offset and epoch).
-// The records have no topic and partition, and share the batch's memory. commit is the offset of the batch's commit marker, or 0.
+// Records calls f for each record of a batch. If the mirror has encoded the source's offset and epoch in the batch's header, the caller
+// must first restore the header. The records share the batch's memory, and their topic and partition are not set. commit is the offset of
+// the batch's commit marker, or 0.
 func Records(b protocol.Batch, commit int64, f func(Record) error) error {
 	if !b.CheckCRC() {
 		return fmt.Errorf("the batch at offset %d: %w", b.BaseOffset(), protocol.ErrCRC)

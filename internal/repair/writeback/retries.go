@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Retries searches one partition for records that their producers have sent again after a failover, because the old cluster stored them but
-// never responded (H19). Such records must not be appended a second time. The zero value is ready for use. Call Want for every record, then
-// Search, and then Find.
+// Retries searches one partition for records that their producers have sent again after a failover. Producers do that if the former source
+// stored a record but never responded (H19). Lockstep must not append such a record too. The zero value is ready for use. Call Want for
+// every record, then Search, and then Find.
 //
 // A retry has the same producer id, producer epoch and sequence number as the first try, which is also how a broker recognises it. The
 // content must be equal too, because two clusters may assign the same producer id. A transaction's records are never sent again, because
@@ -24,8 +24,8 @@ type Retries struct {
 	wanted map[producerKey]sequenceRange
 	epoch  int32 // the lowest leader epoch of the wanted records
 	found  map[retryKey][]Retry
-	// resumed holds the producers from which no more retries can arrive. Such a producer has reached the sequence number of its last wanted
-	// record, or has written with a newer producer epoch. Each producer writes in order, so its retries came before that.
+	// resumed holds the producers from which no more retries can arrive. A producer writes in order. So its retries are over when it
+	// reaches the last sequence number that was passed to Want, or uses a newer producer epoch.
 	resumed map[producerKey]bool
 	epochs  map[int64][]int16 // the epochs of the wanted records' producers, by producer id
 }
@@ -94,8 +94,8 @@ func (x *Retries) Want(r Record) {
 	x.epoch = min(x.epoch, r.LeaderEpoch)
 }
 
-// searchStart returns the first offset, as clients see it, at which l may hold retries. A failover raises the leader epoch, so retries have
-// a higher epoch than the wanted records.
+// searchStart returns the first offset, as clients see it, at which l may hold retries. A failover raises the leader epoch, so a retry has
+// a higher epoch than its original record.
 func (x *Retries) searchStart(l *epoch.Log) int64 {
 	v := l.Open().VStart
 	for _, e := range l.Chain {
@@ -156,8 +156,8 @@ func (x *Retries) SearchSource(ctx context.Context, source Log, l *epoch.Log) er
 
 var errSearchDone = errors.New("every producer has gone on")
 
-// search collects the possible retries in the offsets [from, to). It ends early when every producer has passed its wanted records, because
-// each producer writes in order. visible reports whether clients can read a batch.
+// search collects the possible retries in the offsets [from, to). Producers write in order, so the search ends early when each producer is
+// beyond the sequence numbers that were passed to Want. visible reports whether clients can read a batch.
 func (x *Retries) search(ctx context.Context, in Log, from, to int64, onSource bool, visible func(protocol.Batch) bool) error {
 	beyond := map[producerKey]bool{}
 	err := in.Batches(ctx, from, to, func(b protocol.Batch) error {
@@ -226,8 +226,9 @@ func (x *Retries) Find(r Record) (all []Retry) {
 	return all
 }
 
-// Visible returns the offsets and the leader epoch that clients see for a batch from the broker, and whether the batch is visible. Unlike
-// [epoch.Log.Classify], and like the proxy, it treats a batch beyond its span's end (PEnd) as hidden.
+// Visible returns the offsets and the leader epoch that clients see for a batch from the broker, and whether the batch is visible. Like the
+// proxy, it treats a batch as hidden if the batch lies beyond the end (PEnd) of its range of the log. [epoch.Log.Classify] doesn't check
+// that.
 func Visible(l *epoch.Log, b protocol.Batch) (epoch.Placed, bool) {
 	pl, v := l.Classify(logread.Header(b))
 	return pl, v == epoch.Live && (l.Spans[pl.Span].PEnd < 0 || pl.P < l.Spans[pl.Span].PEnd)

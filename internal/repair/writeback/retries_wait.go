@@ -39,8 +39,9 @@ func MovedAt(view *ledger.View, r *ledger.PartitionState) time.Time {
 	return view.ClientLocation(r.Mirror).Since
 }
 
-// For calls search repeatedly, until no more retries can arrive. That is when each producer has resent or passed its wanted records, or its
-// retryTime is over. x must already have been searched once. moved is the time at which the clients moved to this cluster.
+// For calls search repeatedly, until no more retries can arrive. It waits for each producer until the producer has sent its records again,
+// has sent later records, or has used up retryTime. x must already have been searched once. moved is the time at which the clients moved to
+// the destination.
 func (w *Wait) For(ctx context.Context, x *Retries, moved time.Time, search func() error) error {
 	for {
 		until := w.deadline(x, moved)
@@ -67,8 +68,8 @@ func (w *Wait) deadline(x *Retries, moved time.Time) (until time.Time) {
 		if x.resumed[who] {
 			continue
 		}
-		// A producer that could reach only the other cluster may have written to it after the failover. Its retry time then begins with its
-		// newest record.
+		// A producer that could reach only the former source may have written to it after the failover. That producer's retryTime then
+		// begins with its newest record.
 		last := moved
 		if s.newest.After(last) {
 			last = s.newest

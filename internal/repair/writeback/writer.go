@@ -42,8 +42,8 @@ const (
 	chunkTime     = ledger.TransactionTimeout / 4
 )
 
-// If a transaction must hold more than shortBytes, its timeout grows by one second for each further bytesPerSecond. Other transactions keep
-// the ledger's timeout, because consumers must wait for the timeout if a run is killed.
+// A transaction of more than shortBytes gets a longer timeout, which allows for writing the excess at bytesPerSecond. Smaller transactions
+// keep the ledger's timeout, because consumers must wait for the timeout if a run is killed.
 const (
 	shortBytes     = 16 << 20
 	bytesPerSecond = 2 << 20
@@ -81,9 +81,9 @@ var ErrCompacted = errors.New("the topic is compacted, so an old record would re
 // ErrFenced means that the broker has fenced the run's transactional producer, so the run must end.
 var ErrFenced = errors.New("another append or import has taken over, or the destination was too slow for so large a transaction")
 
-// New returns a Writer. It fences earlier runs, and waits until view shows everything that they have committed. view must be running. The
-// caller must decide which records are left to write only after New has returned. units must already contain the records that will be added
-// or skipped.
+// New returns a Writer. It fences earlier runs, and waits until view, which must be running, shows everything that they have committed. So
+// the caller must call New before it decides which records are left to write. units must already contain the records that will be added or
+// skipped.
 func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *AtomicUnits) (_ *Writer, err error) {
 	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
@@ -337,8 +337,8 @@ func Writable(view *ledger.View, states map[*ledger.PartitionState]bool, unmirro
 	return nil
 }
 
-// stillStopped reports whether a partition is known to have stayed STOPPED since it had the ledger state was. If it has not, the brokers
-// would acknowledge records that clients may never see. p may be nil.
+// stillStopped reports whether a partition is known to have stayed STOPPED. was is the partition's ledger state at an earlier time, and p
+// is its current entry or nil. After a failback, the brokers would acknowledge records that clients may never see.
 func stillStopped(p *ledger.Partition, was *ledger.PartitionState) bool {
 	switch {
 	case p == nil || p.Err != nil:

@@ -68,11 +68,11 @@ func NewWritten(notes ledger.Notes) *Written {
 func (w *Written) block(k blockKey) (*block, error) {
 	b := w.blocks[k]
 	if b == nil {
-		runs, err := writtenNote.Value(w.notes, k.id())
+		sets, err := writtenNote.Value(w.notes, k.id())
 		if err != nil {
 			return nil, err
 		}
-		b = &block{sets: runs}
+		b = &block{sets: sets}
 		w.blocks[k] = b
 	}
 	return b, nil
@@ -99,9 +99,9 @@ func (w *Written) Add(r *kgo.Record) error {
 	}
 	i, mask := bitOf(r)
 	at := r.Timestamp.UnixMilli()
-	// The first record that this process adds to the block begins a new offsetSet. So does an offset that is added twice, because it
-	// belongs to a different log, such as a topic that was created again. If both records shared a set, its wider time range could make Has
-	// report a record that was never written.
+	// Begin a new offsetSet for the first record that this process adds to the block. Also begin one if an offset is added twice. The
+	// second record then belongs to a different log, such as a topic that was created again. If both records shared a set, its wider time
+	// range could make Has report a record that was never written.
 	if last := len(b.sets) - 1; !b.lastIsOwn || (i < len(b.sets[last].Offsets) && b.sets[last].Offsets[i]&mask != 0) {
 		b.sets = append(b.sets, offsetSet{MinTime: at, MaxTime: at})
 		b.lastIsOwn = true

@@ -72,7 +72,7 @@ func (m *Monitor) Overview() *Overview {
 	o.reconcileChecks()
 	for i, t := range o.Verdict.Troubles {
 		// If everything that blocks a failover will end by itself, the verdict advises the operator to wait. A remedy for a blocking
-		// trouble would contradict that advice, so the remedy is removed. Remedies that speed up a lagging copy or a fill stay.
+		// problem would contradict that advice, so the remedy is removed. Remedies that speed up a lagging copy or a fill are kept.
 		aboutSpeed := t.Kind == verdict.KindBehind || t.Kind == verdict.KindFill
 		if t.Blocks && o.Verdict.UnderWay() && !aboutSpeed {
 			o.Verdict.Troubles[i].Remedy = ""
@@ -114,9 +114,9 @@ func rewordEvents(events []Event, direction sites.Direction) []Event {
 	return events
 }
 
-// reconcileChecks rewords the failed checks of a planned switch that would contradict the verdict's headline. While the instance is
-// starting, a check mistakes a cluster that has not been read yet for a lost cluster. When the source is gone, an operator could mistake
-// the check's "no" for a "no" to a failover.
+// reconcileChecks rewords each "Ready to switch: no" that would contradict the verdict's headline. While the instance is starting, the
+// check of a planned switch mistakes a cluster that has not been read yet for a lost cluster. When the source is gone, an operator could
+// misread the "no" as "a failover is impossible".
 func (o *Overview) reconcileChecks() {
 	for i := range o.Switches {
 		c := &o.Switches[i]
@@ -141,8 +141,8 @@ func (m *Monitor) historyOf(mirror string) []Point {
 	return slices.Clone(m.history[mirror])
 }
 
-// withdrawStaleYes resets a stored "Ready to switch: yes" if one of the mirror's clusters has since stopped responding, or if some of its
-// partitions are no longer mirrored. Otherwise the overview would show the "yes" beside troubles that contradict it.
+// withdrawStaleYes resets a stored "Ready to switch: yes" that is out of date. That is the case if one of the mirror's clusters has stopped
+// responding, or if some partitions are no longer mirrored. Otherwise the overview would show the "yes" beside problems that contradict it.
 func withdrawStaleYes(checks []switchover.Check, m *verdict.Mirror, troubles []verdict.Trouble) {
 	halting := []string{verdict.KindDestination, verdict.KindSource, verdict.KindFailed, verdict.KindPaused}
 	halted := slices.ContainsFunc(troubles, func(t verdict.Trouble) bool {
@@ -154,7 +154,7 @@ func withdrawStaleYes(checks []switchover.Check, m *verdict.Mirror, troubles []v
 			// The check is about another mirror, or doesn't say "yes".
 		case halted && !c.Back:
 			// Some partitions are no longer copied, and a switch to the destination needs a complete copy. A switch back to the source
-			// doesn't.
+			// needs no complete copy.
 			resetCheck(c)
 		case m.State == verdict.SourceGone || m.State == verdict.Unknown:
 			// The source has stopped responding, or nothing is known about the mirror. So a "yes" is invalid in both directions.

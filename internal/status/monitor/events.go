@@ -23,7 +23,8 @@ type Event struct {
 	Partitions int       `json:"partitions,omitempty"`
 	Topics     []string  `json:"topics,omitempty"` // the first few affected topics
 
-	counted map[*ledger.LocalState]bool // the partitions counted so far; nil once the event is too old for more
+	// the partitions counted so far; nil once the event is too old to merge further partitions into it
+	counted map[*ledger.LocalState]bool
 }
 
 const (
@@ -33,8 +34,9 @@ const (
 	// failurePeriod is how long a partition must go without a failure before a new failure becomes an event. The limit keeps the retries of
 	// a FAILED partition from pushing all other events out of the list.
 	failurePeriod = 10 * time.Minute
-	// failbackPeriod is the maximum age of a failback command for which a partition's first ledger entry counts as a failback event. The
-	// limit is needed because an import of the ledger also adds entries, with older commands.
+	// failbackPeriod limits which new ledger entries are shown as a failback event. A partition's first entry counts as a failback only if
+	// the failback command is younger than failbackPeriod. The limit is needed because an import of the ledger also adds entries, with
+	// older commands.
 	failbackPeriod = 5 * time.Minute
 
 	sourceUnreachable = "The source became unreachable"
@@ -52,16 +54,16 @@ type eventLog struct {
 	live       []string
 }
 
-// partitionMemo is a partition's ledger state at the previous status snapshot. The list of recent events compares the memo with the current
-// state, to detect events such as a failover.
+// partitionMemo is the state that a partition had when the status was last computed. The list of recent events compares the memo with the
+// partition's current state in the ledger, to detect events such as a failover.
 type partitionMemo struct {
 	snapshot   int
 	state      *ledger.PartitionState
 	lastFailed time.Time // when the partition was last seen to fail
 }
 
-// mirrorMemo is a mirror's state at the previous status snapshot: its instances, whether its source was unreachable, and its latest switch
-// and drill. The list of recent events compares the memo with the current state, to detect new events.
+// mirrorMemo is the state that a mirror had when the status was last computed: its instances, whether its source was unreachable, and its
+// latest switch and drill. The list of recent events compares the memo with the current state, to detect new events.
 type mirrorMemo struct {
 	owners     [ledger.Partitions]string
 	sourceGone bool
@@ -176,8 +178,8 @@ func (j *eventLog) lastLoggedUnreachable(mirror string) bool {
 	return i >= 0 && j.events[i].Text == sourceUnreachable
 }
 
-// switchText returns the event's text for a switch that has ended in the state sw. was is the state in which the previous switch ended. The
-// text is empty if the change needs no event.
+// switchText returns the event's text for a switch that has ended in the state sw. The argument was is the state in which the previous
+// switch ended. The text is empty if the change needs no event.
 func switchText(was epoch.Switch, sw ledger.Switch) string {
 	copied := sw.Leader != "" // The switch was decided in the other cluster's ledger, and this ledger only has a copy of the state.
 	moved := sw.Side != was.Side
@@ -194,8 +196,8 @@ func switchText(was epoch.Switch, sw ledger.Switch) string {
 		// The copied state leaves the clients on the same cluster, so "Clients were switched" would be false.
 		return ""
 	case copied && sw.Unfenced && sw.Side == epoch.SideSource:
-		// This ledger's cluster is back, and the ledger shows only now that a switch with --lost has moved the clients away (Unfenced).
-		// That switch happened earlier, and its event is in the other cluster's ledger.
+		// A switch with --lost has moved the clients away from this ledger's cluster (Unfenced). The cluster is back, and its ledger has
+		// only now received that state. The switch itself happened earlier, and its event is in the other cluster's ledger.
 		return ""
 	}
 	return "Clients were switched to the " + sw.Side.String()
@@ -225,8 +227,8 @@ func (j *eventLog) observeMirror(l *snapshot, m *verdict.Mirror, view *ledger.Vi
 		s.sourceGone = true
 		add(now.Add(-max(silence, 0)), "source", sourceUnreachable)
 	} else if s.sourceGone && responds && known {
-		// The source was logged as unreachable, and is back. The first snapshot of a mirror adds no events (known is false), so the second
-		// snapshot then adds this event.
+		// The source was logged as unreachable, and is back. The first snapshot of a mirror adds no events (known is false). If the source
+		// is already back in the first snapshot, the second snapshot adds this event.
 		s.sourceGone = false
 		add(now, "source", "The source answers again")
 	}
@@ -286,13 +288,14 @@ func (j *eventLog) observePartition(s *partitionMemo, p *ledger.Partition, now t
 		add(now, "resume", "Resumed"+by)
 	}
 	if c := r.Cut; c != nil && c.End > max(c.From, c.Same) {
-		// The latest failback has truncated the offsets [From, End). The source has the offsets below Same, so some truncated records are
-		// missing on the source. Add an event unless the previous snapshot already showed this truncation.
+		// The latest failback has hidden the offsets [From, End). The source has only the offsets below Same, so some of the hidden records
+		// are missing on the source. Add an event unless the previous snapshot already showed this truncation.
 		if was.Cut == nil || *was.Cut != *c {
 			add(now, "cut", "Diverged records were hidden")
 		}
 	}
-	// a and b are the newest range of the log (span) in the previous and the current snapshot. Each is nil if the log had no span yet.
+	// A log consists of ranges (spans), each of which was either mirrored or written by clients. The variable a is the newest range in the
+	// previous snapshot, and b the newest range in the current snapshot. Each is nil if the log had no range yet.
 	a := was.Log.Open()
 	b := r.Log.Open()
 	// The remaining events come from comparing the log in the two snapshots. The comparison is valid only if the partition was mirrored the

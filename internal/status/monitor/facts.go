@@ -53,7 +53,8 @@ func (m *Monitor) gatherFacts(l *snapshot, mirrors Mirrors) *verdict.Facts {
 	}
 	warnings, _ := m.o.Control.Warnings(control.Selection{}) // can't fail, because the empty selection is valid
 	for _, w := range warnings {
-		if w.Mirror == "" { // warnings about a mirror arrive in the reports of the instances that run it
+		if w.Mirror == "" {
+			// warnings about a mirror are skipped, because they arrive in the reports of the instances that run the mirror
 			f.Findings.Add("", "", verdict.Trouble{Kind: w.Kind, Title: strings.ReplaceAll(w.Kind, "_", " "), Cause: w.Text})
 		}
 	}
@@ -91,19 +92,20 @@ func (m *Monitor) collectReports(l *snapshot) {
 	}
 }
 
-// countPartitions sums up the ledger entries of each mirror that this instance has configured or that has partitions.
+// countPartitions sums up the ledger entries of each mirror. It covers the mirrors in this instance's configuration, and any other mirror
+// that has partitions in the ledger.
 func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors) {
 	view := m.o.View
-	by := map[string]*verdict.LedgerCounts{}
+	byMirror := map[string]*verdict.LedgerCounts{}
 	declared := m.o.Control.DeclaredMirrors()
 	for _, d := range declared {
 		if !wavenote.Deleted(view, d.Name) {
-			by[d.Name] = m.newLedgerCounts(d.Name, declared)
+			byMirror[d.Name] = m.newLedgerCounts(d.Name, declared)
 		}
 	}
 	topic := ""
 	unselected := false
-	orphans := m.addDeletedTopics(by)
+	orphans := m.addDeletedTopics(byMirror)
 	shown := map[string]string{}
 	for _, p := range l.entries {
 		r := p.Record
@@ -132,14 +134,14 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 			})
 			continue
 		}
-		if by[r.Mirror] == nil && shown[r.Mirror] == "" {
+		if byMirror[r.Mirror] == nil && shown[r.Mirror] == "" {
 			shown[r.Mirror] = wavenote.DisplayName(view, r.Mirror)
 		}
 		mirror := cmp.Or(shown[r.Mirror], r.Mirror)
-		if by[mirror] == nil {
-			by[mirror] = m.newLedgerCounts(mirror, declared)
+		if byMirror[mirror] == nil {
+			byMirror[mirror] = m.newLedgerCounts(mirror, declared)
 		}
-		c := by[mirror]
+		c := byMirror[mirror]
 		e := verdict.PartitionFacts{Partition: p, WritesBlocked: view.WritesBlocked(p), WaitingFor: m.o.Control.WaitingFor(p, l.instances)}
 		e.NeedsFailback = e.WritesBlocked && view.Role(p).AwaitsFailback()
 		e.FailsBackSoon = e.WritesBlocked && view.Role(p).Restarts()
@@ -176,20 +178,20 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 		c.Count(e)
 		m.countUnwritable(c, e, declared, l.now)
 	}
-	m.dropEmptyWaves(f, l, by)
-	for _, name := range slices.Sorted(maps.Keys(by)) {
+	m.dropEmptyWaves(f, l, byMirror)
+	for _, name := range slices.Sorted(maps.Keys(byMirror)) {
 		if m.fills[name] == nil {
 			m.fills[name] = &verdict.FillMeter{}
 		}
 		if groups, _ := seatnote.SkippingNote.Shared(view, name); groups != nil && !view.ClientLocation(name).OnThisCluster {
 			// if the ledger note is unreadable, the next check replaces it
-			by[name].CountUncommitted(*groups)
+			byMirror[name].CountUncommitted(*groups)
 		}
-		m.fills[name].MeasurePace(by[name], l.now)
-		by[name].Progressing = m.firstCopies.observe(name, progressPoint{first: by[name].FirstCopy}, l.now) < verdict.StallAfter
-		f.Mirrors = append(f.Mirrors, by[name])
-		if by[name].Empty() && f.LedgerFresh {
-			by[name].EmptyFor = m.emptyMirrors.observe(name, progressPoint{}, l.now)
+		m.fills[name].MeasurePace(byMirror[name], l.now)
+		byMirror[name].Progressing = m.firstCopies.observe(name, progressPoint{first: byMirror[name].FirstCopy}, l.now) < verdict.StallAfter
+		f.Mirrors = append(f.Mirrors, byMirror[name])
+		if byMirror[name].Empty() && f.LedgerFresh {
+			byMirror[name].EmptyFor = m.emptyMirrors.observe(name, progressPoint{}, l.now)
 		}
 	}
 	m.transitions.sweep(l.now)
@@ -198,33 +200,35 @@ func (m *Monitor) countPartitions(f *verdict.Facts, l *snapshot, mirrors Mirrors
 	m.unwritable.sweep(l.now)
 }
 
-// dropEmptyWaves removes from the verdict the waves whose clients only read, and any mirror whose topics all belong to its waves. A
-// failover can lose nothing of these. by holds the partition counts of each mirror and wave that the verdict will cover.
+// dropEmptyWaves removes from the verdict each wave whose clients only read, and each mirror whose topics all belong to its waves. Such a
+// wave or mirror has no records that a failover could lose. byMirror holds the partition counts of each mirror and wave that the verdict
+// will cover.
 //
-// The field Whole of a wave is the name of the wave's mirror. Whole of a mirror is the mirror's own name.
-func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, by map[string]*verdict.LedgerCounts) {
+// For a wave, the field Parent is the name of the wave's mirror. For a mirror, Parent is the mirror's own name.
+func (m *Monitor) dropEmptyWaves(f *verdict.Facts, l *snapshot, byMirror map[string]*verdict.LedgerCounts) {
 	declared := m.o.Control.DeclaredMirrors()
 	hasPartitions := map[string]bool{} // the mirrors that have partitions, themselves or in one of their waves
 	for _, d := range declared {
-		hasPartitions[d.Parent] = hasPartitions[d.Parent] || (by[d.Name] != nil && !by[d.Name].Empty())
+		hasPartitions[d.Parent] = hasPartitions[d.Parent] || (byMirror[d.Name] != nil && !byMirror[d.Name].Empty())
 	}
 	for _, d := range declared {
 		if verdict.CoverageOf(f.Reports, d.Name, l.now).Uncopied > 0 {
-			continue // keep it: the source has a topic for it that is not copied yet
+			continue // keep the mirror or wave, because one of its topics on the source is not copied yet
 		}
-		switch c := by[d.Name]; {
+		switch c := byMirror[d.Name]; {
 		case c == nil || !c.Empty():
 			// The mirror or wave is not in the verdict anyway, or it has partitions and so must stay.
 		case d.Parent == "":
-			// The mirror that this name belongs to is unknown, so the name stays in the verdict.
+			// It is unknown which mirror this wave belongs to, so the wave stays in the verdict.
 		case d.Parent == d.Name && !hasPartitions[d.Parent]:
 			// This mirror has no partition, not even in its waves. It stays, because the verdict must say that nothing is mirrored.
 		case m.twoSites.hasTopics(d.Name):
-			// The other cluster's ledger has topics of this mirror or wave, so its clients do write. It stays, because those topics may
-			// still have to be copied to this cluster.
+			// The other cluster's ledger has topics of this mirror or wave, so its clients do write. The mirror or wave stays in the
+			// verdict, because those topics may still have to be copied to this cluster.
 		default:
-			delete(by, d.Name)
-			for _, t := range m.o.ClientTroubles(d.Name) { // keep the troubles of its clients, because a failover moves those clients too
+			delete(byMirror, d.Name)
+			for _, t := range m.o.ClientTroubles(d.Name) {
+				// keep the problems of the wave's or mirror's clients, because a failover moves those clients too
 				f.Findings.Add("", "", t)
 			}
 		}
@@ -240,8 +244,9 @@ func (m *Monitor) newLedgerCounts(name string, declared []control.Mirror) *verdi
 	}
 	c.Retired = len(declared) == 0 && m.o.View.ClientLocation(name).OnThisCluster
 	for _, ack := range m.o.View.SwitchAcks(name) {
-		// Each instance stores an acknowledgement for the mirror's switch, which says whether the instance has a front. If c.Front is set,
-		// the verdict advises a switch instead of a failover. That advice helps only while the clients are not yet on the destination.
+		// Each instance stores an acknowledgement of the mirror's switch state in the ledger. The acknowledgement says whether the instance
+		// has a front. If c.Front is set, the verdict advises a switch instead of a failover. That advice helps only until the clients are
+		// on the destination.
 		c.Front = c.Front || (ack.Front && !m.o.View.ClientLocation(name).OnThisCluster)
 	}
 	differing := m.o.Control.ConfigDifferences()[name]

@@ -25,8 +25,8 @@ func isFollowing(p *ledger.Partition) bool {
 	return open != nil && open.Kind == epoch.Mirrored
 }
 
-// withoutDoneFailbacks returns copies of the reports, without the findings that advise a failback of topics that are already mirrored
-// again.
+// withoutDoneFailbacks returns copies of the instances' reports without outdated advice. Advice to fail topics back is outdated if those
+// topics are already mirrored again.
 func (m *Monitor) withoutDoneFailbacks(reports []*verdict.Report) []*verdict.Report {
 	done := func(f verdict.Finding) bool {
 		waits := func(topic string) bool { return !isFollowing(m.o.View.Partition(topic, 0)) }
@@ -45,15 +45,15 @@ func (m *Monitor) withoutDoneFailbacks(reports []*verdict.Report) []*verdict.Rep
 	return out
 }
 
-// hasLateRecords reports whether m's cluster still has diverged records, as counted in the other cluster's ledger. Partitions that are
-// mirrored again don't count, because their failback truncates the diverged records.
-func (p *TwoSites) hasLateRecords(m *Monitor) (has bool) {
+// hasDivergedRecords reports whether the cluster that m monitors still has diverged records. The counts come from the other cluster's
+// ledger. Partitions that are mirrored again don't count, because their failback hides the diverged records.
+func (p *TwoSites) hasDivergedRecords(m *Monitor) (has bool) {
 	p.Other.o.View.Each(func(there *ledger.Partition) {
 		if has || isFollowing(m.o.View.Partition(there.Topic, there.Partition)) {
 			return
 		}
-		late := latenote.CountOf(p.Other.o.View, there.Record)
-		has = late != nil && late.Offsets > 0
+		diverged := latenote.CountOf(p.Other.o.View, there.Record)
+		has = diverged != nil && diverged.Offsets > 0
 	})
 	return has
 }

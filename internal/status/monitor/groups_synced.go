@@ -2,8 +2,8 @@ package monitor
 
 import "time"
 
-// GroupsSyncedUntil returns a time such that all offsets that groups committed on the source before that time are on the destination. It
-// returns the zero time if no such time is known. [Monitor.JoinSites] must have been called.
+// GroupsSyncedUntil returns the time up to which group offsets are copied: every offset committed on the source before that time is on the
+// destination. It returns the zero time if no such time is known. [Monitor.JoinSites] must have been called.
 func (m *Monitor) GroupsSyncedUntil() time.Time {
 	l := m.twoSites.takeSnapshot(m, m.twoSites.Sites())
 	if len(l.Mirrors) == 0 && l.ledgerCurrent() { // the source has only waves whose clients don't write

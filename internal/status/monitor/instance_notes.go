@@ -25,8 +25,8 @@ var (
 const eventsID = "recent"
 
 const (
-	// soleReportInterval is how often an instance writes an unchanged report while no other instance is running. Only the instance that
-	// replaces it will need the report. A changed report doesn't wait for this interval.
+	// soleReportInterval is how often an instance that runs alone writes an unchanged report to the ledger. The interval is long because
+	// only a later instance, which replaces this one, will need the report. A changed report doesn't wait for this interval.
 	soleReportInterval = 30 * time.Second
 	// detailsInterval is the minimum time between two writes of the tables' figures, of the events, or of the refused clients.
 	detailsInterval = 5 * time.Second
@@ -65,7 +65,7 @@ type publisher struct {
 	eventsVersion                     int // the version of the event list that was last written
 }
 
-func (o *publisher) publish(ctx context.Context, l *snapshot, shared bool) {
+func (o *publisher) publish(ctx context.Context, l *snapshot, othersRunning bool) {
 	m, before := o.m, *o
 	var notes []*ledger.Note
 	add := func(n *ledger.Note) (size int) {
@@ -81,14 +81,14 @@ func (o *publisher) publish(ctx context.Context, l *snapshot, shared bool) {
 	fingerprint := fingerprintOf(l)
 	// A report contains this instance's measurements of its mirrors (samples), and the instance's own troubles (Findings).
 	hasContent := len(l.samples)+len(l.own.Findings) > 0
-	if hasContent && o.reportDue(fingerprint, shared, l.now) {
+	if hasContent && o.reportDue(fingerprint, othersRunning, l.now) {
 		add(reportNote.New(m.o.ID, *l.own))
 		o.fingerprint = fingerprint
 		o.report = l.now.Add(soleReportInterval)
 	}
-	// Details are the figures of each partition. They are needed only if other instances are running (shared), for those instances' tables.
-	// A partial snapshot has figures for only some partitions, so the remaining partitions would show as "not measured".
-	hasDetailsToShare := len(l.samples) > 0 && shared && !l.partial
+	// Details are the figures of each partition. Only other running instances need them, for their status tables. Details are not written
+	// from a partial snapshot, because the partitions that it has skipped would show as "not measured".
+	hasDetailsToShare := len(l.samples) > 0 && othersRunning && !l.partial
 	if hasDetailsToShare && l.now.After(o.details) {
 		size := add(detailsNote.New(m.o.ID, *m.ownDetails(l)))
 		o.details = l.now.Add(max(detailsInterval, time.Duration(size)*time.Second/detailsBudget))
@@ -117,19 +117,19 @@ func (o *publisher) publish(ctx context.Context, l *snapshot, shared bool) {
 	}
 }
 
-// reportDue reports whether this instance has to write its report now. shared says that other instances are running.
-func (o *publisher) reportDue(fingerprint string, shared bool, now time.Time) bool {
-	if shared {
+// reportDue reports whether this instance has to write its report to the ledger now.
+func (o *publisher) reportDue(fingerprint string, othersRunning bool, now time.Time) bool {
+	if othersRunning {
 		// The other instances need every report for their own verdicts.
 		return true
 	}
-	// An instance that runs alone reports only for the instance that will replace it. It reports every soleReportInterval, and whenever the
-	// fingerprint of the mirrors' verdicts and partitions has changed.
+	// An instance that runs alone writes reports only for the instance that will replace it. It writes a report every soleReportInterval,
+	// and whenever a mirror's verdict or set of partitions has changed (fingerprint).
 	return fingerprint != o.fingerprint || now.After(o.report)
 }
 
-// fingerprintOf returns a string that summarises each mirror's verdict and partitions. The string changes whenever the previous report
-// would mislead an instance that replaces this one.
+// fingerprintOf returns a string that summarises each mirror's verdict and partitions. When the string changes, the stored report must be
+// rewritten, because it would mislead an instance that replaces this one.
 func fingerprintOf(l *snapshot) (s string) {
 	for _, m := range l.Mirrors {
 		s += fmt.Sprint(m.Name, m.State, l.own.Shares[m.Name].Homes, m.Coverage.Uncopied)

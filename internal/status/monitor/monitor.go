@@ -35,7 +35,7 @@ import (
 // Mirrors is the interface through which the monitor gets measurements for the verdict from the mirrors that run in this process.
 type Mirrors interface {
 	Measure(entries []*ledger.Partition) []verdict.Sample
-	// Glance is a cheaper Measure, whose cost depends only on what has changed since the last call of Measure. Glance returns nil if
+	// Glance is a cheaper form of Measure. Its cost depends only on what has changed since the last call of Measure. Glance returns nil if
 	// Measure has to be called instead.
 	Glance() []verdict.Sample
 	GroupSums(mirror string) []verdict.Group
@@ -55,10 +55,11 @@ type Options struct {
 	Refusals    func() []waves.Refusal    // returns the clients that this instance's fronts have refused; must not block
 	// ClientTroubles returns the troubles that keep a mirror's clients from using this cluster. It must not block.
 	ClientTroubles func(mirror string) []verdict.Trouble
-	// Unknowns describes what could not be checked, and could stop a mirror's clients on this cluster. It must not block.
+	// Unknowns describes the conditions that Lockstep could not check, and that could stop a mirror's clients on this cluster. It must not
+	// block.
 	Unknowns  func(mirror string) []string
 	Direction func() sites.Direction // returns the names of source and destination, or zero if they have no names
-	FirstSite bool                   // View is the ledger of the first of two sites
+	FirstSite bool                   // set if View is the ledger of the first of the two clusters in the configuration
 	Swapped   bool                   // a listener swaps the logins of clients for this cluster
 	Logger    *slog.Logger
 }
@@ -66,11 +67,12 @@ type Options struct {
 // Monitor computes the verdict of one installation, and keeps the charts, events and tables that the status page shows with it. A Monitor
 // is safe for concurrent use.
 type Monitor struct {
-	o            Options
-	twoSites     *TwoSites // nil unless the installation has two sites
-	recent       sharedSnapshot
-	startedAt    time.Time
-	ledgerOpened atomic.Bool // the ledger has been up to date once, or the instance no longer waits for that
+	o         Options
+	twoSites  *TwoSites // nil unless the installation has two sites
+	recent    sharedSnapshot
+	startedAt time.Time
+	// set once the instance's copy of the ledger has been up to date, or the instance has stopped waiting for that
+	ledgerOpened atomic.Bool
 
 	mu      sync.Mutex
 	reports reportCache
@@ -110,7 +112,7 @@ func (m *Monitor) recentlyStarted(now time.Time) bool {
 // measurements and the other instances' reports. The status page's tables, charts and events are derived from snapshots.
 type snapshot struct {
 	*verdict.Result
-	partial      bool // the snapshot has no entries, and measurements of only some partitions
+	partial      bool // set if the snapshot lacks the ledger's entries, and has measurements of only some partitions
 	now          time.Time
 	entries      []*ledger.Partition
 	instances    []*ledger.Instance
@@ -118,8 +120,9 @@ type snapshot struct {
 	ledgerCounts []*verdict.LedgerCounts
 	own          *verdict.Report
 	others       []*verdict.Report
-	stalledFor   map[string]time.Duration // for each partition between two states, the time without progress
-	// otherResponds is set if the source's ledger can be read. After a failover, no other requests go to that cluster.
+	stalledFor   map[string]time.Duration // for each partition that is between two states, how long it has made no progress
+	// otherResponds is set if the source's ledger can be read. After a failover, reading that ledger is the only way to notice that the
+	// source responds.
 	otherResponds bool
 }
 
@@ -133,7 +136,8 @@ func (l *snapshot) ledgerCurrent() bool {
 func (m *Monitor) Verdict() *verdict.Result {
 	if m.twoSites != nil {
 		res := m.twoSites.verdict(m)
-		res.AddUnknowns(func(mirror string) []string { // the monitor of the cluster in use returns no unknowns
+		res.AddUnknowns(func(mirror string) []string {
+			// Both monitors can be queried, because the monitor of the cluster in use returns nothing.
 			return slices.Concat(m.unknowns(mirror), m.twoSites.Other.unknowns(mirror))
 		})
 		res.ListCommands()
@@ -148,7 +152,8 @@ func (m *Monitor) Verdict() *verdict.Result {
 	return res
 }
 
-// unknowns describes what could not be checked, and could stop a mirror's clients. The texts use the clusters' configured names.
+// unknowns describes the conditions that Lockstep could not check, and that could stop a mirror's clients. The texts use the clusters'
+// configured names.
 func (m *Monitor) unknowns(mirror string) (worded []string) {
 	for _, unknown := range m.o.Unknowns(mirror) {
 		worded = append(worded, m.o.Direction().Wording().Text(unknown))
@@ -181,10 +186,11 @@ func (m *Monitor) judge(l *snapshot, mirrors Mirrors) *verdict.Result {
 	return verdict.Judge(f)
 }
 
-// runningInstances returns the instances that have a valid lease in either cluster's ledger. Both ledgers count, so that no "joined" event
-// appears when a running instance registers with a cluster that has come back.
+// runningInstances returns the instances that have a valid lease in either cluster's ledger. When a cluster comes back, the running
+// instances register in its ledger again. Reading both ledgers keeps these registrations from appearing as "joined" events.
 func (m *Monitor) runningInstances(l *snapshot) []string {
-	ids := append(liveIDs(l.instances, l.now), m.o.ID) // the renewal of this instance's lease may not have been read back yet
+	// Always include this instance, because the renewal of its lease may not have been read back from the ledger yet.
+	ids := append(liveIDs(l.instances, l.now), m.o.ID)
 	if m.twoSites != nil {
 		ids = append(ids, liveIDs(m.twoSites.Other.o.View.Instances(), l.now)...)
 	}
@@ -224,17 +230,18 @@ const (
 	soleInterval   = 5 * time.Second
 )
 
-// Most periodic snapshots are partial. These constants limit the age of the last full snapshot, and the limit grows with the number of
-// partitions. The first two apply after a change in the ledger, and the last two apply in any case.
+// Most periodic snapshots measure only some partitions. These constants limit the time between two full snapshots, as a time for each
+// partition and a maximum. changedPerPartition and changedMax apply after a change in the ledger. steadyPerPartition and steadyMax always
+// apply.
 const (
 	changedPerPartition, changedMax = 2 * time.Millisecond, historyStep * time.Second
 	steadyPerPartition, steadyMax   = 12 * time.Millisecond, time.Minute
 )
 
-// olderThan reports whether the snapshot's age exceeds a limit that grows with the number of partitions. The argument each is the time
-// allowed per partition. The limit is at least soleInterval, and the argument most is its maximum.
-func (l *snapshot) olderThan(each, most time.Duration) bool {
-	return time.Since(l.now) >= min(max(each*time.Duration(len(l.entries)), soleInterval), most)-sharedInterval/2
+// olderThan reports whether the snapshot's age exceeds a limit. The limit is perPartition times the number of partitions, but at least
+// soleInterval and at most maxAge.
+func (l *snapshot) olderThan(perPartition, maxAge time.Duration) bool {
+	return time.Since(l.now) >= min(max(perPartition*time.Duration(len(l.entries)), soleInterval), maxAge)-sharedInterval/2
 }
 
 // Run measures and publishes until ctx ends.
@@ -253,8 +260,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 			return nil
 		}
 		live := liveIDs(m.o.View.Instances(), time.Now())
-		shared := len(live) > 1
-		if !shared && time.Since(last) < soleInterval-sharedInterval/2 {
+		othersRunning := len(live) > 1
+		if !othersRunning && time.Since(last) < soleInterval-sharedInterval/2 {
 			continue
 		}
 		feed.Take(func(string, int32, *ledger.Partition) { changed = true })
@@ -262,7 +269,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 		switch {
 		case full == nil, full.olderThan(steadyPerPartition, steadyMax), changed && full.olderThan(changedPerPartition, changedMax):
 		case full.otherResponds != m.otherResponds():
-		case !slices.Equal(live, liveIDs(full.instances, full.now)), shared && len(full.own.Shares) > 0 && time.Now().After(out.details):
+		case !slices.Equal(live, liveIDs(full.instances, full.now)), othersRunning && len(full.own.Shares) > 0 && time.Now().After(out.details):
 		default:
 			l = m.takePartialSnapshot(changed)
 			if l != nil && !changed && fingerprintOf(l) != fingerprintOf(full) {
@@ -283,7 +290,7 @@ func (m *Monitor) Run(ctx context.Context) error {
 		}
 		last = l.now
 		if l.ledgerCurrent() {
-			out.publish(ctx, l, shared)
+			out.publish(ctx, l, othersRunning)
 		}
 	}
 }

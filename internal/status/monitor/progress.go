@@ -70,12 +70,12 @@ func progressPointOf(p *ledger.Partition, fill *ledger.Fill) (at progressPoint, 
 	return at, true
 }
 
-// hasWorkLeft reports whether a partition in a stable state, such as MIRRORING, has unfinished work. Without such work, a lack of progress
-// is normal and is not reported. fill is nil if the partition has never been filled.
+// hasWorkLeft reports whether a partition in a stable state, such as MIRRORING, has unfinished work. A lack of progress is reported to the
+// operator only for such a partition. The argument fill is nil if the partition has never been filled.
 func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 	r := p.Record
 	if r.Shadow != nil {
-		// The records of a compacted topic are being written again. The new copy (Shadow) will replace the copy that clients see.
+		// A compacted topic is being copied a second time. The new copy (Shadow) will replace the copy that clients see.
 		return true
 	}
 	filledAnew := r.State == epoch.StateMirroring && fill != nil && fill.Recopying
@@ -90,16 +90,16 @@ func hasWorkLeft(p *ledger.Partition, fill *ledger.Fill) bool {
 // Progress takes a new snapshot, and returns a mirror's backlog, stalled partitions and troubles.
 func (m *Monitor) Progress(mirror string) verdict.Progress { return m.takeSnapshot().progress(mirror) }
 
-// sharedSnapshot caches the latest measurement of all mirrors, so that several calls of [Monitor.ProgressSince] can share one measurement.
-// Its mutex must be locked before any other.
+// sharedSnapshot caches the latest status measurement of all mirrors, so that the checks before the switches of many waves can share one
+// measurement. [Monitor.ProgressSince] uses the cache. Its mutex must be locked before any other.
 type sharedSnapshot struct {
 	mu       sync.Mutex
 	began    time.Time
 	snapshot *snapshot // has only the fields that [snapshot.progress] needs
 }
 
-// ProgressSince is like Progress, but may reuse a snapshot that was taken at the time since or later. A snapshot measures all mirrors, so
-// the checks of many waves can share one snapshot.
+// ProgressSince is like Progress, but may reuse a snapshot that is not older than the given time. A snapshot measures all mirrors, so the
+// checks of many waves can share one snapshot.
 func (m *Monitor) ProgressSince(mirror string, since time.Time) verdict.Progress {
 	r := &m.recent
 	r.mu.Lock()
@@ -121,7 +121,7 @@ func (l *snapshot) progress(mirror string) (p verdict.Progress) {
 	}
 	for _, t := range l.Troubles {
 		if t.Mirror == mirror && t.Kind != needs.KindUnmet && t.Kind != needs.KindRefused {
-			// troubles with clients don't delay any partition
+			// problems with clients are left out, because they don't delay the copying of any partition
 			p.Troubles = append(p.Troubles, t)
 		}
 	}

@@ -26,8 +26,8 @@ func (m *Monitor) refusals(now time.Time) []waves.Refusal {
 	return waves.Latest(now, lists...)
 }
 
-// storedRefusals returns the refused clients in an instance's ledger note, or nil if the note is unreadable. The refusals are also in that
-// instance's log.
+// storedRefusals returns the refused clients that an instance has stored in the ledger. It returns nil if the stored list is unreadable.
+// Nothing is lost then, because the instance has also logged the refusals.
 func storedRefusals(v *ledger.View, instance string) []waves.Refusal {
 	if list, _ := refusedNote.Shared(v, instance); list != nil {
 		return *list
@@ -35,8 +35,8 @@ func storedRefusals(v *ledger.View, instance string) []waves.Refusal {
 	return nil
 }
 
-// refusalsNote returns the ledger note with this instance's refused clients, or nil if the ledger already has all of them. The note keeps
-// the entries that an earlier process with the same id has stored.
+// refusalsNote returns the ledger note that lists the clients refused by this instance. It returns nil if the ledger already has all of
+// these clients. The note keeps the entries that an earlier process with the same id has stored.
 func (m *Monitor) refusalsNote(now time.Time) *ledger.Note {
 	was := storedRefusals(m.o.View, m.o.ID)
 	all := waves.Latest(now, was, m.o.Refusals())

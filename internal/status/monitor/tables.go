@@ -20,8 +20,8 @@ import (
 type tableDetails struct {
 	At time.Time `json:"at"`
 	// Partitions holds four figures for each topic and partition: the loss in seconds, the missing records, the bytes per second, and the
-	// number of the partition's trouble. The number is an index into Troubles that counts from 1. Earlier releases neither write nor read
-	// the fourth figure.
+	// partition's problem. The problem is given as a position in Troubles, counted from 1. Earlier releases neither write nor read the
+	// fourth figure.
 	Partitions map[string]map[int32][4]float64 `json:"partitions"`
 	Troubles   []RowTrouble                    `json:"troubles,omitempty"`
 	Groups     map[string][]verdict.Group      `json:"groups"` // by mirror
@@ -30,15 +30,15 @@ type tableDetails struct {
 func (m *Monitor) ownDetails(l *snapshot) *tableDetails {
 	d := &tableDetails{At: l.now, Partitions: map[string]map[int32][4]float64{}, Groups: map[string][]verdict.Group{}}
 	for _, s := range l.samples {
-		marked := rowTroubles{}
-		marked.add(l.own.Shares[s.Mirror].Findings)
+		troubles := rowTroubles{}
+		troubles.add(l.own.Shares[s.Mirror].Findings)
 		for i := range s.Partitions {
 			r := &s.Partitions[i]
 			if d.Partitions[r.Entry.Topic] == nil {
 				d.Partitions[r.Entry.Topic] = map[int32][4]float64{}
 			}
 			d.Partitions[r.Entry.Topic][r.Entry.Partition] = [4]float64{
-				verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.troubleNumber(marked.of(r.Entry))),
+				verdict.Age(r.Safe, l.now), float64(r.Records), math.Round(r.Rate), float64(d.troubleNumber(troubles.of(r.Entry))),
 			}
 		}
 		if mirrors := m.o.Mirrors(); mirrors != nil {
@@ -76,8 +76,8 @@ func (t RowTrouble) worse(other RowTrouble) RowTrouble {
 	return t
 }
 
-// rowTroubles maps each partition or topic to its most serious problem, so that the status table never shows a row as healthy while the
-// verdict lists a problem for it. A key is "partition" or "topic", and the name.
+// rowTroubles maps each partition or topic to its most serious problem. The status page uses it so that a table row never looks healthy
+// while the verdict lists a problem for it. A key consists of the word "partition" or "topic", and the name.
 type rowTroubles map[[2]string]RowTrouble
 
 func (m rowTroubles) add(findings verdict.Findings) {
@@ -150,8 +150,8 @@ type GroupRow struct {
 	verdict.Group
 }
 
-// Tables returns the tables of partitions and groups. While waves are on both clusters, each wave's rows come from the monitor of the
-// cluster that its topics are copied to.
+// Tables returns the tables of partitions and groups. At two sites, each cluster has its own monitor. While waves are on both clusters, a
+// wave's rows come from the monitor of the cluster to which the wave's topics are copied.
 func (m *Monitor) Tables() *Tables {
 	t := m.ownTables()
 	if m.twoSites == nil {
@@ -167,11 +167,11 @@ func (m *Monitor) Tables() *Tables {
 	return t
 }
 
-// MergeRows combines the rows for the two directions of mirroring. The argument apart lists the waves that are mirrored in the opposite
-// direction. The rows of these waves come from the slice other, and all remaining rows come from the slice own.
-func MergeRows[Row any](apart []string, own, other []Row, wave func(Row) string) []Row {
-	own = slices.DeleteFunc(own, func(r Row) bool { return slices.Contains(apart, wave(r)) })
-	return append(own, slices.DeleteFunc(other, func(r Row) bool { return !slices.Contains(apart, wave(r)) })...)
+// MergeRows combines the table rows for the two directions of mirroring. The argument reversed lists the waves that are mirrored in the
+// opposite direction. The rows of these waves are taken from the argument other, and all remaining rows from the argument own.
+func MergeRows[Row any](reversed []string, own, other []Row, wave func(Row) string) []Row {
+	own = slices.DeleteFunc(own, func(r Row) bool { return slices.Contains(reversed, wave(r)) })
+	return append(own, slices.DeleteFunc(other, func(r Row) bool { return !slices.Contains(reversed, wave(r)) })...)
 }
 
 func (m *Monitor) ownTables() *Tables {
@@ -191,9 +191,9 @@ func (m *Monitor) ownTables() *Tables {
 		t.Groups = append(t.Groups, groupRows(&l.Mirrors[i], all)...)
 	}
 	mirrors := m.o.Mirrors()
-	marked := rowTroubles{}
+	troubles := rowTroubles{}
 	for _, c := range l.ledgerCounts {
-		marked.add(c.Findings)
+		troubles.add(c.Findings)
 	}
 	for _, p := range l.entries {
 		if ledger.IsDrillTopic(p.Topic) {
@@ -222,7 +222,7 @@ func (m *Monitor) ownTables() *Tables {
 		} else if m.o.View.WritesBlocked(p) {
 			row.Trouble = RowTrouble{Title: "takes no writes"}
 		} else if row.State == string(epoch.StateMirroring) {
-			row.Trouble = row.Trouble.worse(marked.of(p))
+			row.Trouble = row.Trouble.worse(troubles.of(p))
 		}
 		t.Partitions = append(t.Partitions, row)
 	}
@@ -234,8 +234,8 @@ func (m *Monitor) ownTables() *Tables {
 	return t
 }
 
-// uncopiedRows returns rows for the source's partitions that a mirror selects, but that are not in the ledger. Without these rows, the
-// table would look as if everything were copied.
+// uncopiedRows returns a row for each selected source partition that is not in the ledger. Without these rows, the table would look as if
+// everything were copied.
 func (m *Monitor) uncopiedRows(l *snapshot) (rows []PartitionRow) {
 	if !m.o.View.Ready() { // until the ledger has been read, every partition would seem to be missing
 		return nil

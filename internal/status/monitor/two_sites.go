@@ -15,8 +15,8 @@ import (
 )
 
 // At two sites, an instance has one monitor for each cluster. Each monitor covers that cluster's ledger and the mirrors into that cluster.
-// The installation's verdict comes from the monitor whose cluster has no clients. This file adds the findings that need data from both
-// monitors, and puts the clusters' names into the texts.
+// The installation's verdict comes from the monitor whose cluster has no clients. This file adds the problems that only both monitors
+// together can detect, and puts the clusters' names into the texts.
 
 // TwoSites links the status monitor of one cluster to the monitor of the other cluster, in an installation at two sites. The link lets the
 // verdict cover the state of both clusters.
@@ -55,7 +55,7 @@ func (p *TwoSites) verdict(m *Monitor) *verdict.Result {
 	res.Join(p.Other.twoSites.amendedVerdict(p.Other, s))
 	for i, c := range s.Clusters {
 		if c.LedgerReplaced && c.Name == s.InUse {
-			res.DescribeEmptied(c.Name, s.Clusters[1-i].Name)
+			res.DescribeLostLedger(c.Name, s.Clusters[1-i].Name)
 		}
 	}
 	return res
@@ -86,7 +86,7 @@ func (p *TwoSites) takeSnapshot(m *Monitor, s switchover.Sites) *snapshot {
 	return l
 }
 
-// amendedVerdict returns m's verdict, completed with the findings that need data from both clusters.
+// amendedVerdict returns m's verdict, completed with the problems that can be detected only with data from both clusters.
 func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Result {
 	own := p.ownSite(s)
 	other := p.Other.twoSites.ownSite(s)
@@ -94,25 +94,25 @@ func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Resul
 	l := p.takeSnapshot(m, s)
 	res := l.Result
 	all := p.otherHasClients(s) && len(s.WavesElsewhere) == 0 // The other cluster has the clients of all waves.
-	// failedOver means that a switch with --lost has moved the clients away from this monitor's cluster. Either ledger can show this. This
-	// cluster's ledger shows that it waits for a failback (Unfenced). The other cluster's ledger shows that all clients arrived by such a
-	// switch.
+	// failedOver means that a switch with --lost has moved the clients away from this monitor's cluster. Either ledger can show such a
+	// switch. This cluster's ledger then says that the cluster waits for a failback (Unfenced). The other cluster's ledger says that all
+	// clients arrived there by a switch with --lost.
 	failedOver := own.Unfenced || (all && other.FailedOver)
 	at := &verdict.SiteFacts{
-		From:             other.Name,
-		To:               own.Name,
-		FromHasClients:   p.otherHasClients(s),
-		WavesApart:       len(s.WavesElsewhere) > 0,
-		Disputed:         s.Disputed,
-		Migration:        p.Migration,
-		Moved:            all && m.o.FirstSite,
-		FailedOver:       failedOver,
-		Read:             l.ledgerCurrent(),
-		ToAwaitsFailback: own.Unfenced,
-		FromReadable:     other.Readable,
-		FromEmptied:      other.LedgerReplaced,
-		FromSilent:       p.Other.ledgerSilent(l.now),
-		Troubles:         p.splitBrainTroubles(s),
+		From:               other.Name,
+		To:                 own.Name,
+		FromHasClients:     p.otherHasClients(s),
+		WavesElsewhere:     len(s.WavesElsewhere) > 0,
+		Disputed:           s.Disputed,
+		Migration:          p.Migration,
+		Moved:              all && m.o.FirstSite,
+		FailedOver:         failedOver,
+		Read:               l.ledgerCurrent(),
+		ToAwaitsFailback:   own.Unfenced,
+		FromReadable:       other.Readable,
+		FromLedgerReplaced: other.LedgerReplaced,
+		FromSilent:         p.Other.ledgerSilent(l.now),
+		Troubles:           p.splitBrainTroubles(s),
 	}
 	for _, x := range res.Mirrors {
 		at.JustMoved = at.JustMoved || l.now.Sub(p.Other.o.View.Switch(x.Name).At) < verdict.StallAfter
@@ -123,11 +123,11 @@ func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Resul
 		res.ZeroLoss = z
 		at.Troubles = slices.Concat(at.Troubles, p.inUseTroubles(m, s), troubles)
 	}
-	// The clients have failed over, and only the ledger of the cluster that they have left can't be read.
+	// The clients have failed over. The ledger of their former cluster can't be read, but the ledger of the cluster in use can.
 	lostClusterAway := at.FailedOver && !at.Read && other.Readable
 	if lostClusterAway && !m.o.View.Gone() && res.Situation != verdict.IsStarting {
-		// The first trouble says that this ledger can't be read. Give the failover as the cause, unless the ledger was deleted (Gone) or
-		// this instance is still starting.
+		// The verdict's first problem says that this cluster's ledger can't be read. Give the failover as the cause, unless the ledger was
+		// deleted (Gone) or this instance is still starting.
 		t := &res.Troubles[0]
 		t.Cause = "it was given up as lost, so " + other.Name + " has the only copy of new records"
 		t.Remedy = "Start its brokers and the instances at its site. If they are running, test the way there."
@@ -139,15 +139,15 @@ func (p *TwoSites) amendedVerdict(m *Monitor, s switchover.Sites) *verdict.Resul
 
 func (p *TwoSites) splitBrainTroubles(s switchover.Sites) (found []verdict.Trouble) {
 	if s.Disputed {
-		var claims []string
+		var forced []string
 		for _, c := range s.Clusters {
 			if !c.ForcedInUseAt.IsZero() {
-				claims = append(claims, c.Name+" at "+c.ForcedInUseAt.UTC().Format(time.RFC3339))
+				forced = append(forced, c.Name+" at "+c.ForcedInUseAt.UTC().Format(time.RFC3339))
 			}
 		}
 		t := verdict.Trouble{
 			Kind: verdict.KindDisputed, Blocks: true, Title: "both clusters take writes",
-			Cause: strings.TrimSuffix("each was put in use without the other's knowledge: "+strings.Join(claims, ", and "), ": "),
+			Cause: strings.TrimSuffix("each was put in use without the other's knowledge: "+strings.Join(forced, ", and "), ": "),
 		}
 		t.Advise("Choose the cluster that is to keep the clients: %s or %s. What only the other has can be exported afterwards.",
 			problem.Run("switch --to", s.Clusters[0].Name, "--lost"), problem.Run("switch --to", s.Clusters[1].Name, "--lost"))
@@ -175,7 +175,7 @@ func (p *TwoSites) addAvailabilityTroubles(m *Monitor, l *snapshot, s switchover
 	}
 	switch listed := slices.Contains(liveIDs(l.instances, l.now), m.o.ID); {
 	case !l.ledgerCurrent() || slices.ContainsFunc(l.instances, owns):
-	case !listed && m.recentlyStarted(l.now): // this instance may be the one that is missing at the site
+	case !listed && m.recentlyStarted(l.now): // this instance has not registered yet, and may be the instance that the site lacks
 		at.Starting = append(at.Starting, verdict.Trouble{
 			Kind:   verdict.KindSite,
 			Blocks: true,
@@ -219,7 +219,8 @@ func (p *TwoSites) shutFrontNeedsAdvice(s switchover.Sites) bool {
 		// The front is open. For a shut front, Shut contains the reason.
 		return false
 	case s.Disputed:
-		// Each cluster was put in use independently of the other. The operator must choose one of them, and another trouble says so.
+		// Each cluster was put in use independently of the other. The operator must choose one of the clusters, and the verdict already
+		// lists that as a separate problem.
 		return false
 	case p.ownSite(s).LedgerReplaced && s.InUse == p.direction().To:
 		// This monitor's cluster is in use, but has come back without its ledger. The cluster may be empty, so no advice may send clients
@@ -248,24 +249,25 @@ func shutFrontRemedy(s switchover.Sites) (string, problem.Command) {
 func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdict.Trouble) {
 	l := p.Other.takeSnapshot()
 	if !l.ledgerCurrent() && !p.Other.o.View.Gone() {
-		return nil // this monitor already reports that its source is unreachable
+		return nil // the verdict already says that the source, which is the cluster in use, is unreachable
 	}
 	w := p.Other.o.Direction().Wording()
 	for _, t := range l.Troubles {
 		if !verdict.AffectsClusterInUse(t) {
 			continue
 		}
-		if t.Kind == verdict.KindLate && m.o.View.Fresh() && !p.hasLateRecords(m) {
+		if t.Kind == verdict.KindDiverged && m.o.View.Fresh() && !p.hasDivergedRecords(m) {
 			continue
 		}
 		t = w.Problem(t)
-		// This trouble is about the cluster in use, but most verbs act on the other cluster by default. So add --cluster to Lockstep's own
-		// commands. The commands for diverged records, for a detach and for refused clients don't need the flag.
-		needsNoCluster := t.Kind == verdict.KindLate || t.Kind == verdict.KindDetach || t.Kind == needs.KindRefused
+		// This problem is about the cluster in use, but most of Lockstep's commands act on the cluster without clients by default. So add
+		// --cluster to the suggested command, if it is a command of Lockstep. The commands for diverged records, for a detach and for
+		// refused clients don't need the flag.
+		needsNoCluster := t.Kind == verdict.KindDiverged || t.Kind == verdict.KindDetach || t.Kind == needs.KindRefused
 		if t.Command.Ours() && !slices.Contains(t.Command, "--cluster") && !needsNoCluster {
 			t.Command = t.Command.With("--cluster", p.direction().From)
 		}
-		if t.Kind == verdict.KindLate && p.ownSite(s).Unfenced {
+		if t.Kind == verdict.KindDiverged && p.ownSite(s).Unfenced {
 			t.Kind = verdict.KindDisputed
 			t.Blocks = true
 			t.Command = problem.Run("failback --all")
@@ -278,11 +280,12 @@ func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdic
 	return found
 }
 
-// events merges the other monitor's events into own. The events that led up to the latest switch are in the other monitor's list.
+// events merges the other monitor's events into the given list. They are needed because the events that led up to the latest switch are in
+// the other monitor's list.
 func (p *TwoSites) events(own []Event) []Event {
 	others, _ := p.Other.events()
 	all := append(own, slices.DeleteFunc(rewordEvents(others, p.Other.o.Direction()), func(e Event) bool {
-		// both monitors log the events of instances and switches
+		// drop duplicates, because both monitors log the events of instances and switches
 		return slices.ContainsFunc(own, e.repeats)
 	})...)
 	slices.SortStableFunc(all, func(a, b Event) int { return b.At.Compare(a.At) })

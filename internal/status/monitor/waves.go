@@ -31,7 +31,8 @@ type Wave struct {
 	// CanMove is the result of the newest check of a planned switch. Why is the first obstacle that the check found.
 	CanMove YesNo  `json:"can_move"`
 	Why     string `json:"why,omitempty"`
-	// Unknowns lists what the check could not find out, if CanMove is Yes. Each entry completes the sentence "it is not known".
+	// Unknowns is set only if CanMove is Yes. It lists what the check of the switch could not find out. Each entry completes the sentence
+	// "it is not known".
 	Unknowns []string        `json:"unknowns,omitempty"`
 	Refused  []waves.Refusal `json:"refused"` // the newest first
 }
@@ -57,18 +58,18 @@ const (
 	NotKnown YesNo = "unknown"
 )
 
-// maxCheckAge is how long a wave's row shows the result of a switch's check. Each instance repeats the check in the background, so a status
-// request doesn't have to run a check.
+// maxCheckAge is how long a wave's row in the overview shows the result of the last check for a planned switch. Each instance repeats the
+// check in the background, so a status request doesn't have to run a check.
 const maxCheckAge = time.Minute
 
-// wavesAndMirrors returns, for each mirror that has waves, the waves in the order of the configuration file and then the mirror itself.
+// wavesAndMirrors lists each mirror that has waves, preceded by its waves. The waves are in the order of the configuration file.
 func wavesAndMirrors(declared []control.Mirror) (all []control.Mirror) {
-	for _, whole := range declared {
+	for _, parent := range declared {
 		own := slices.DeleteFunc(slices.Clone(declared), func(d control.Mirror) bool {
-			return d.Parent != whole.Name || d.Name == whole.Name
+			return d.Parent != parent.Name || d.Name == parent.Name
 		})
 		if len(own) > 0 {
-			all = append(append(all, own...), whole)
+			all = append(append(all, own...), parent)
 		}
 	}
 	return all
@@ -99,7 +100,8 @@ func (m *Monitor) addWaves(o *Overview) {
 			w.Copy = NoTopics
 		}
 		if unread || o.Verdict.State == verdict.SourceGone {
-			// every wave needs both clusters, no matter which mirror has lost contact
+			// A switch of any wave needs both clusters. So withdraw this wave's "Ready to switch: yes", no matter which wave has found a
+			// cluster unreachable.
 			withdrawStaleYes(o.Switches, &verdict.Mirror{Name: d.Name, Verdict: verdict.Verdict{State: verdict.Unknown}}, nil)
 		}
 		if i := slices.IndexFunc(o.Switches, func(c switchover.Check) bool { return c.Mirror == d.Name }); i >= 0 {
@@ -109,8 +111,8 @@ func (m *Monitor) addWaves(o *Overview) {
 	}
 }
 
-// switchNameOf returns the name of the switch whose state says which cluster a wave's clients use. Until the wave has been split off from
-// its mirror, this is the mirror's switch.
+// switchNameOf returns the name under which the ledger stores a wave's switch state. That state says which cluster the wave's clients use.
+// Until the wave has been split off from its mirror, the name is the mirror's.
 func (m *Monitor) switchNameOf(d control.Mirror) string {
 	if wavenote.MirrorOf(m.o.View, d.Name) == d.Name {
 		return d.Parent

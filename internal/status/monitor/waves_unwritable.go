@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// countUnwritable adds a finding for a topic that was created on the source after its clients had switched to the destination. Such a topic
-// is mirrored like any other, so it is read-only on the cluster that the clients use. The caller must hold mu.
+// countUnwritable reports a problem for a topic that was created on the source after its clients had switched to the destination. Such a
+// topic is mirrored like any other, so it is read-only on the cluster that the clients use. The caller must hold mu.
 func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFacts, declared []control.Mirror, now time.Time) {
 	p, view := e.Partition, m.o.View
 	switch {
@@ -27,7 +27,8 @@ func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFa
 		// The destination doesn't have the topic yet.
 		return
 	case p.Mark() != 0:
-		// The partition's command has a switch sequence number above 0. So a switch gave the command, and has not missed the topic.
+		// The partition's newest command, such as a failover, comes from a switch, because the command has a switch sequence number. So the
+		// switch has not missed the topic.
 		return
 	case p.Desired() == epoch.StateStopped:
 		// The partition accepts writes, or will accept them when its failover is done.
@@ -45,12 +46,12 @@ func (m *Monitor) countUnwritable(c *verdict.LedgerCounts, e verdict.PartitionFa
 		if d.Parent == c.Name && d.Name != c.Name {
 			inWaves = true
 			if !arrived(d.Name) {
-				return // this wave's clients are still on the source, and may create and write topics of no wave
+				return // This wave's clients are still on the source, and may create and write topics that belong to no wave.
 			}
 		}
 	}
-	// Wait before warning. A switch's failover commands are in other ledger partitions than the switch's state, so this instance may read
-	// the commands later.
+	// Wait before warning, because the topic's failover may be on its way. A switch stores its state and its failover commands in different
+	// ledger partitions, so this instance may read the commands later than the state.
 	if m.unwritable.observe(p.Topic, progressPoint{command: view.ClientLocation(c.Name).Attempt}, now) >= timing.ReportTTL {
 		c.Findings.Add("topic", p.Topic, verdict.Unwritable(p.Topic, c, inWaves))
 	}

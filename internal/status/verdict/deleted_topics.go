@@ -15,11 +15,12 @@ import (
 // These are the kinds of troubles about data that one of the two clusters no longer has.
 const (
 	KindTopicDeleted = "topic_deleted"
-	KindSourceLoss   = "source_loss" // the source has lost much at once, and the destination keeps all of it
+	KindSourceLoss   = "source_loss" // the source has suddenly lost much data, and the destination still has all of that data
 )
 
-// DeletedOnSource returns the trouble for a topic that was deleted on the source. Normally the trouble is only a warning, because the other
-// topics can still fail over. It blocks if the source has a new topic of the same name, or has lost many topics at once.
+// DeletedOnSource returns the problem to report for a topic that was deleted on the source. Normally the problem is only a warning, because
+// the other topics can still fail over. The problem makes the verdict "not ready" if the source has a new topic of the same name, or has
+// lost many topics at once.
 func DeletedOnSource(f *deletenote.Deletion, mirror string) Trouble {
 	keep := problem.Run("failover --topic", f.Topic)
 	drop := problem.Run("delete --topic", f.Topic)
@@ -74,7 +75,8 @@ func DeletedAfterFailover(mirror, topic string) Trouble {
 	}
 }
 
-// lostRecords returns the trouble for a partition that is FAILED because the source has suddenly lost records that the copy still has.
+// lostRecords returns the problem to report for a FAILED partition whose source has suddenly lost records. The copy still has those
+// records.
 func lostRecords(cause, mirror string) Trouble {
 	t := Trouble{Kind: KindSourceLoss, Blocks: true, Title: "with records that the source has lost", Cause: cause}
 	t.Advise("If that was meant, %s gives the records up. Otherwise bring the clients to the destination.",
@@ -82,7 +84,7 @@ func lostRecords(cause, mirror string) Trouble {
 	return t
 }
 
-// sourceLoss returns the trouble for groups, ACLs, group configs or quotas that the source has lost at once.
+// sourceLoss returns the problem to report when the source has suddenly lost many groups, ACLs, group configs or quotas.
 func sourceLoss(l *lossnote.Loss, mirror string) Trouble {
 	kept := "Their offsets are kept here"
 	accept := "ends this, and the offsets expire as those of any idle group do"
@@ -108,7 +110,8 @@ func (c *LedgerCounts) moveClientsCommand() problem.Command {
 	switch {
 	case !c.Front:
 		return c.Command("failover", "--all")
-	case c.states[string(epoch.StateFailed)] > 0 || c.Replaced: // a switch's checks reject FAILED partitions and recreated topics
+	case c.states[string(epoch.StateFailed)] > 0 || c.Replaced:
+		// --force is needed, because a switch's checks reject FAILED partitions and recreated topics
 		return c.Command("switch", "--force")
 	}
 	return c.Command("switch")

@@ -15,7 +15,7 @@ import (
 // This file has the verdict's rules for topics that are to be detached with unchanged offsets. The rules cover the time from the fill until
 // the last client has stopped using Lockstep.
 
-// These are the kinds of troubles about such topics.
+// These are the kinds of problems with topics that are to be detached with unchanged offsets.
 const (
 	KindFill    = "fill"
 	KindRoom    = "room"
@@ -23,7 +23,7 @@ const (
 )
 
 // countRoom warns if a filled partition has little or no room left for holes. The fill leaves the broker's offsets ahead of the source's
-// offsets, and each hole in the source's log reduces that lead.
+// offsets, and each hole in the source's log reduces that lead. Once the lead is negative, a detach would have to change the offsets.
 func (c *LedgerCounts) countRoom(e PartitionFacts) {
 	if e.Fill == nil || e.Detach != "" || e.Fill.InProgress(e.Partition) {
 		return
@@ -104,13 +104,13 @@ func (res *Result) applyDetached(f *Facts) {
 
 // clientList formats the first few clients for a message. The client ids are quoted, because clients can choose any text as their id.
 func clientList(clients []clientnote.Client) string {
-	const most = 8
+	const maxClients = 8
 	var names []string
-	for _, c := range clients[:min(len(clients), most)] {
+	for _, c := range clients[:min(len(clients), maxClients)] {
 		names = append(names, problem.Name(c.ID, 60)+" at "+c.Host)
 	}
-	if len(clients) > most {
-		names = append(names, fmt.Sprintf("and %d more, which --json lists", len(clients)-most))
+	if len(clients) > maxClients {
+		names = append(names, fmt.Sprintf("and %d more, which --json lists", len(clients)-maxClients))
 	}
 	return strings.Join(names, ", ")
 }

@@ -33,7 +33,8 @@ func (f *fillTotals) count(e PartitionFacts) {
 	}
 }
 
-// describeProgress writes the fills' progress into the cause of each finding about a fill. Call it after all partitions have been counted.
+// describeProgress writes the fills' progress into the Cause of each problem of the kind KindFill. Call it after all partitions have been
+// counted.
 func (f fillTotals) describeProgress(fs Findings) {
 	toGo := "how long that takes is not known yet"
 	if f.pace.Rate > 0 {
@@ -60,7 +61,7 @@ const (
 type FillMeter struct {
 	seen    bool
 	done    int64
-	samples []fillSample // one for each time that done has grown
+	samples []fillSample // one sample for each time that the field done has grown
 }
 
 // fillSample is the total progress of a mirror's fills at one moment. The speed of the fills is computed from a series of samples.
@@ -75,7 +76,7 @@ type fillSample struct {
 func (w *FillMeter) MeasurePace(c *LedgerCounts, now time.Time) {
 	f := &c.fills
 	switch {
-	case f.left == 0 || f.done < w.done: // a topic was deleted
+	case f.left == 0 || f.done < w.done: // the fills are finished, or a topic was deleted
 		w.samples = nil
 	case w.seen && f.done > w.done:
 		w.samples = append(w.samples, fillSample{now, f.done, f.begun})
@@ -90,7 +91,8 @@ func (w *FillMeter) MeasurePace(c *LedgerCounts, now time.Time) {
 	}
 	first, last := w.samples[0], w.samples[len(w.samples)-1]
 	elapsed := last.at.Sub(first.at)
-	// Under a low rate limit, the samples are far apart anyway. So a stall also needs a gap of twice their average interval.
+	// Under a low rate limit, the samples are far apart even while the fills advance. So the fills count as stalled only if the newest
+	// sample is also older than twice the average interval between samples.
 	if elapsed < paceMinPeriod || now.Sub(last.at) > max(paceStallAfter, 2*elapsed/time.Duration(len(w.samples)-1)) {
 		return
 	}

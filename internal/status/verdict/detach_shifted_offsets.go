@@ -8,9 +8,9 @@ import (
 // KindShifted is the kind of the warning that the brokers' offsets of some partitions no longer equal the source's offsets.
 const KindShifted = "shifted"
 
-// countShift warns if the brokers' offsets of a partition differ from the source's. The warning stays after the failover, until the detach,
-// because a batch can be written twice just before a failover or by the failover itself. Users who store offsets outside of groups must
-// learn of the shift before they plan the detach.
+// countShift warns if a partition's offsets at the destination's brokers differ from the source's offsets. Users who store offsets outside
+// of groups must learn of such a shift before they plan a detach. So the warning stays after the failover, until the detach. The shift can
+// arise that late, because a batch can be written twice just before or during the failover.
 func (c *LedgerCounts) countShift(e PartitionFacts) {
 	if ledger.IsDrillTopic(e.Topic) || !e.Fill.Shifted(e.Partition) {
 		return

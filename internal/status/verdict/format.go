@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// Age returns the seconds from t to now, or -1 if either time is unknown. Age rounds up, as [Duration] does. So an upper bound stays an
-// upper bound, and the text shows the same number as the metric.
+// Age returns the seconds from t to now, or -1 if either time is unknown. Age rounds up, so that an upper bound stays an upper bound.
+// [Duration] rounds in the same way, so the verdict's text shows the same number as the metric.
 func Age(t, now time.Time) float64 {
 	if t.IsZero() || now.IsZero() {
 		return -1
@@ -84,7 +84,7 @@ func (v *Verdict) lossText(headline string) string {
 	return s
 }
 
-// firstCopyText says how far a first copy has come.
+// firstCopyText describes the progress of a mirror's initial copy.
 func (j *mirrorTotals) firstCopyText(blockers []Trouble) string {
 	s := titles(blockers)
 	if j.LossRecords > 0 {
@@ -118,7 +118,7 @@ func (v *Verdict) lossBoundsText() string {
 	return "a failover would lose " + strings.Join(bounds, ", and ")
 }
 
-// sourceGoneLossText says what a failover would lose while the source is unreachable. The lag is counted back from the source's last
+// sourceGoneLossText says what a failover would lose while the source is unreachable. The lag is measured at the time of the source's last
 // response, because a dead source accepts no more records.
 func (j *mirrorTotals) sourceGoneLossText() string {
 	who := "the topic"

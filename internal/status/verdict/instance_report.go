@@ -9,7 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
-// NeedsMeasuring reports whether the instance that mirrors a partition has to measure what a failover would lose of the partition.
+// NeedsMeasuring reports whether Lockstep has to measure how much of a partition a failover would lose. The instance that mirrors the
+// partition takes that measurement.
 func NeedsMeasuring(p *ledger.Partition) bool {
 	r := p.Record
 	switch {
@@ -17,7 +18,7 @@ func NeedsMeasuring(p *ledger.Partition) bool {
 		// The partition's ledger entry can't be read.
 		return false
 	case r.State == epoch.StateStopped || r.State == epoch.StateStopping:
-		// The partition has failed over or is doing so, so there is no loss of a future failover to measure.
+		// The partition's failover is done or under way, so there is no future loss to measure.
 		return false
 	}
 	// A drill's stand-in topic is no part of the verdict.
@@ -30,8 +31,8 @@ type Reading struct {
 	Entry      *ledger.Partition
 	Unselected bool
 	Unlisted   bool // the source no longer lists the partition's topic
-	// Safe is a time such that a failover would lose no record that the source acknowledged earlier. Stored is the same bound for the case
-	// that the records which are only in this process's memory are lost too.
+	// Safe is a point in time: a failover would lose no record that the source acknowledged before Safe. Stored is the same kind of time,
+	// but treats the records that are only in this process's memory as lost too.
 	Safe, Stored time.Time
 	// Heard is when the source last reported the partition's end offset. Fetched is when the source last reported it in a Fetch response.
 	Heard, Fetched time.Time
@@ -43,34 +44,37 @@ type Reading struct {
 	Still      time.Duration
 	// These errors are current, but may be transient.
 	SourceError, DestinationError string
-	DestinationKind               string // the kind of DestinationError, if that error includes its own remedy
-	Queued                        bool   // fetched records wait for the destination
-	Limited                       bool   // the mirror's limit in bytes per second slows the copy
-	Distant                       bool   // the round trips to the destination limit the copy, and not the brokers
+	// the kind of problem that DestinationError describes; set only if the error's text includes a remedy
+	DestinationKind string
+	Queued          bool // set if fetched records are waiting to be written to the destination
+	Limited         bool // the mirror's limit in bytes per second slows the copy
+	// set if the copy is limited by the round-trip time to the destination, rather than by the brokers
+	Distant bool
 	// Singly says why small batches are not merged. It is set only if one round trip per batch slows the copy.
 	Singly    string
 	TCPWindow tcpwindow.Window // the source broker's TCP window, if that limits the copy
 	Held      *ledger.TxnStall
 	// Direct is when the mirror last found records that a producer had written directly to the destination's brokers. Removed is when the
-	// mirror last found that the source had deleted records before they were mirrored.
+	// mirror last found that the source had deleted unmirrored records.
 	Direct, Removed time.Time
-	// Taken is when this process began to mirror the partition, or the current time if it has not begun yet. Aligned is when this process
-	// began the copy, or truncated it for a failback. Created is a time at which the source did not have the partition yet.
+	// Taken is when this process began to mirror the partition, or the current time if the process has not begun yet. Aligned is when this
+	// process began a new copy of the partition, or truncated the copy for a failback. Created is a time at which the source did not have
+	// the partition yet.
 	Taken, Aligned, Created time.Time
 }
 
-// AwaitsGroups reports whether the groups' offsets were last confirmed as copied before this process took the partition over or began its
-// current copy. That confirmation then doesn't cover the partition.
+// AwaitsGroups reports whether the last complete copy of the groups' offsets (g.Safe) is too old to cover this partition. That is the case
+// if this process has since taken the partition over, or has begun or truncated the partition's copy.
 func (r *Reading) AwaitsGroups(g GroupSync) bool {
 	return !g.Off && latest(r.Taken, r.Aligned).After(g.Safe)
 }
 
-// GroupSync says how up to date the consumer groups' offsets are that a mirror has copied to the destination. The verdict uses it to say
-// how far groups would go back after a failover.
+// GroupSync says up to what time a mirror has copied the consumer groups' offsets to the destination. The verdict uses it to say how far
+// groups would go back after a failover.
 type GroupSync struct {
 	Off  bool      `json:"off,omitempty"`
 	Safe time.Time `json:"safe,omitzero"` // all commits before this time are on the destination
-	Why  string    `json:"why,omitempty"` // what keeps Safe from advancing
+	Why  string    `json:"why,omitempty"` // the reason why Safe is not advancing
 }
 
 // Group sums up how well one consumer group's offsets are copied to the destination, for the status page's table of groups. Unknown numbers
@@ -96,12 +100,13 @@ type Sample struct {
 	Groups                        GroupSync
 	Partitions                    []Reading
 	Vouched                       IdlePartitions // the idle partitions, which are not in Partitions
-	Findings                      Findings       // about whole topics and the mirror
+	Findings                      Findings       // problems of whole topics and of the mirror
 	Empty                         bool           // the source has listed its topics, and none of them can be mirrored
 	Coverage                      Coverage
-	Uncopied                      map[string]int32 // the number of partitions on the source, for each topic that Coverage counts
+	// the number of partitions on the source, for each selected topic that is not fully mirrored yet
+	Uncopied map[string]int32
 
-	gain float64 // the sum of all partitions' Gain, because the partitions are copied in turns
+	gain float64 // the sum of all partitions' Gain; only the sum is meaningful, because the partitions are copied in turns
 }
 
 // IdlePartitions summarises the partitions of a mirror that are fully copied, and have neither errors nor traffic. The summary saves
@@ -109,13 +114,13 @@ type Sample struct {
 type IdlePartitions struct {
 	Partitions int
 	Homes      [ledger.Partitions]int // the number of idle partitions for each ledger partition
-	// Safe is the earliest [Reading.Safe] of these partitions, and Heard is the latest [Reading.Heard]. For all of them, the source has
-	// responded within the normal time.
+	// Safe is the earliest [Reading.Safe] of the idle partitions, and Heard is the latest [Reading.Heard]. The source has responded for
+	// each idle partition within the normal time.
 	Safe, Heard time.Time
 }
 
 // Plain reports whether the partition may be counted in [IdlePartitions] for as long as it stays idle. Such a partition is no longer
-// measured individually, so it must have no lag or trouble that the verdict would miss.
+// measured individually. So it must have no lag and no problem, because the verdict would miss them.
 func (r *Reading) Plain(now time.Time) bool {
 	switch {
 	case !isCopying(r.Entry.Record.State) || r.Unselected || r.Unlisted:
@@ -134,19 +139,20 @@ func (r *Reading) Plain(now time.Time) bool {
 	case r.SourceError != "" || r.DestinationError != "":
 		return false
 	}
-	// A direct write to the destination's brokers remains a warning for IncidentLife. So do records that the source deleted before they
-	// were mirrored.
+	// Two incidents remain a warning for IncidentLife: a direct write to the destination's brokers, and the source's deletion of records
+	// that were not mirrored yet.
 	return now.Sub(latest(r.Direct, r.Removed)) >= IncidentLife
 }
 
-// Share is one instance's contribution to a mirror's verdict: the totals of its measurements over the partitions that it mirrors. Instances
-// exchange shares through the ledger, so a share's size doesn't depend on the number of partitions.
+// Share is one instance's contribution to a mirror's verdict: the totals of the instance's measurements over the partitions that it
+// mirrors. Instances exchange shares through the ledger. To keep that cheap, a share's size doesn't depend on the number of partitions.
 type Share struct {
-	// Homes counts the mirrored partitions that belong to each ledger partition. Work is assigned to instances by ledger partition.
+	// Homes has an element for each partition of the ledger topic. The element counts the mirrored partitions whose state is stored in that
+	// ledger partition. Work is assigned to instances by ledger partition.
 	Homes [ledger.Partitions]int `json:"homes"`
 	// Mirrored counts the partitions that the configuration selects. Unheard counts the selected partitions for which the source has not
-	// reported an end offset recently. Uncounted counts the selected partitions whose number of missing records is unknown, for that or any
-	// other reason.
+	// reported an end offset recently. Uncounted counts the selected partitions whose number of missing records is unknown, and so includes
+	// Unheard.
 	Mirrored  int `json:"mirrored"`
 	Unheard   int `json:"unheard,omitempty"`
 	Uncounted int `json:"uncounted,omitempty"`
@@ -172,11 +178,11 @@ type Report struct {
 	Instance string           `json:"instance"`
 	At       time.Time        `json:"at"`
 	Shares   map[string]Share `json:"shares"`
-	Findings Findings         `json:"findings,omitempty"` // about the instance itself
+	Findings Findings         `json:"findings,omitempty"` // problems of the instance itself
 }
 
-// Arrived corrects the times in a report that has just arrived, if the clock of the instance that wrote it is ahead. The report's losses
-// would otherwise look smaller than they are.
+// Arrived corrects the times in a report that has just arrived, if the sending instance's clock is ahead. The report's losses would
+// otherwise look smaller than they are.
 func (r *Report) Arrived(now time.Time) {
 	ahead := r.At.Sub(now)
 	if ahead <= 0 {
@@ -245,7 +251,8 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 		}
 		switch {
 		case !r.AwaitsGroups(groups):
-		case r.Aligned.After(groups.Safe): // a new copy deletes the topic and its groups' offsets, so earlier reports don't apply
+		case r.Aligned.After(groups.Safe):
+			// Earlier reports don't apply, because copying a topic anew deletes the topic together with its groups' offsets.
 			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
 		default:
 			sh.Groups.Safe = earliest(sh.Groups.Safe, bestShare(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition]).Groups.Safe)
@@ -279,8 +286,9 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 	return sh
 }
 
-// caughtUpBefore reports whether an instance has already copied the partition's current log up to the source's end. If not, an earlier
-// report would understate the loss. The result is based on the partition's checkpoint in the ledger, which stores the copy's progress.
+// caughtUpBefore reports whether any instance has already copied the partition's current log up to the source's end. Only then may figures
+// be taken from an earlier report, which would otherwise understate the loss. The result is based on the partition's checkpoint in the
+// ledger, which stores the copy's progress.
 func caughtUpBefore(p *ledger.Partition) bool {
 	c, r := p.Checkpoint, p.Record
 	switch {
@@ -291,16 +299,16 @@ func caughtUpBefore(p *ledger.Partition) bool {
 		// The checkpoint is about an earlier history of the log, which had a different id (Lineage).
 		return false
 	case c.StateEpoch < r.CutAt:
-		// The log was truncated after the checkpoint, so the checkpoint's offsets may be gone. Both numbers are versions of the partition's
-		// ledger entry.
+		// The log was truncated after the checkpoint was written, so the checkpoint's offsets may be gone. StateEpoch and CutAt are both
+		// version numbers of the partition's ledger entry.
 		return false
 	}
 	// In LOG_ALIGNMENT, the log may be about to be truncated.
 	return r.State != epoch.StateLogAlignment
 }
 
-// bestShare returns the mirror's share with the latest Stored time. It considers only shares that cover at least n partitions of the given
-// ledger partition.
+// bestShare searches the instances' reports for the mirror's totals (Share) with the latest Stored time. It considers only totals that
+// cover at least n of the partitions assigned to ledgerPartition.
 func bestShare(reports []*Report, mirror string, ledgerPartition int32, n int) (best Share) {
 	for _, r := range reports {
 		if s := r.Shares[mirror]; s.Homes[ledgerPartition] >= n && s.Mirrored > 0 && s.Stored.After(best.Stored) {

@@ -26,7 +26,8 @@ type Facts struct {
 	RecentlyStarted, Opening bool
 	Mirrors                  []*LedgerCounts // sorted by name
 	Reports                  []*Report       // of all instances
-	Findings                 Findings        // findings about no single mirror; a blocking finding blocks all mirrors
+	// problems that belong to no single mirror; a blocking problem makes every mirror "not ready"
+	Findings Findings
 	// Clients lists who still connects through Lockstep. It is nil unless a topic is detached with unchanged offsets.
 	Clients *clientnote.Census
 	Swapped bool // Lockstep verifies the logins of this cluster's clients, so the brokers may not know them
@@ -66,7 +67,8 @@ func (res *Result) sumUp() {
 		if res.Next.Text == nothingToDo {
 			res.Next.Text = "Look at what needs attention below."
 		}
-		res.Text += "; see " + plural.Of(len(res.Troubles), "warning") // the first line alone must not say that all is well
+		// mention the warnings, because the first line alone must not suggest that all is well
+		res.Text += "; see " + plural.Of(len(res.Troubles), "warning")
 	}
 }
 
@@ -85,8 +87,8 @@ func NotKnown(why string) Verdict {
 // JustStarted is the cause shown for troubles that are normal while an instance starts.
 const JustStarted = "this instance has only just started"
 
-// withoutLedger returns the verdict for an instance that can't use the ledger. The verdict has no other troubles, because the leases and
-// reports in an outdated copy of the ledger would wrongly appear to have expired.
+// withoutLedger returns the verdict for an instance that can't use the ledger. The verdict lists no other problem, because the instance's
+// copy of the ledger is outdated. Other instances' leases and reports in that copy would wrongly appear to have expired.
 func withoutLedger(res *Result, f *Facts) *Result {
 	title := "destination not reached yet"
 	if !f.LedgerRead.IsZero() {
@@ -147,8 +149,8 @@ func sumShares(c *LedgerCounts, reports []*Report, now time.Time) *mirrorTotals 
 	j.Mirror = Mirror{Name: c.Name, WaveOf: c.WaveOf, States: c.states, StoppedTopics: c.stoppedTopics.n, Owners: map[int32]string{}}
 	j.Topics = c.topics.n
 	j.Partitions = c.measured + c.stopping
-	// Each ledger partition is attributed to the instance with the newest report on it. The loss of a partition that no report covers is
-	// unknown.
+	// Work is assigned to instances by partition of the ledger topic. The instance with the newest report on a ledger partition counts as
+	// its owner. If no report covers a mirrored partition, the loss of that partition is unknown.
 	uncovered := c.byLedgerPartition
 	for _, r := range slices.SortedFunc(slices.Values(reports), func(a, b *Report) int { return b.At.Compare(a.At) }) {
 		s, owns := r.Shares[c.Name], 0
@@ -233,7 +235,7 @@ func (j *mirrorTotals) addUnmeasured(uncovered []int) {
 
 // computeFigures converts the summed times into the verdict's figures. It also adds the troubles that show only in the totals.
 func (j *mirrorTotals) computeFigures(now time.Time) {
-	// If the destination's retention has deleted copied records, the loss has no bound in time.
+	// If the destination's retention has deleted copied records, the loss can't be stated as "at most so many seconds of writes".
 	trimmed := slices.ContainsFunc(j.findings, func(f Finding) bool { return f.Kind == KindRetention })
 	if j.counts.measured == 0 || j.counts.stopping > 0 || trimmed {
 		j.safe = time.Time{}
@@ -242,7 +244,8 @@ func (j *mirrorTotals) computeFigures(now time.Time) {
 	j.GroupsOff = j.groups.Off
 	j.SourceSilentSeconds = Age(j.lastResponse, now)
 	j.sourceSilent = !j.sourceAlive && j.SourceSilentSeconds >= SilentAfter.Seconds()
-	// The source is away if it responds for no partition, and an instance has reported why requests to it fail.
+	// The source counts as unreachable if two things are true. No partition gets responses from the source, and an instance has reported
+	// why its requests fail.
 	away := j.responding == 0 && j.sourceError != ""
 	// An unreachable source is a trouble only while the mirror needs the source. That is the case while some partitions have not begun to
 	// fail over (measured), and while the mirror has no partitions yet (States is empty).
@@ -261,8 +264,9 @@ func (j *mirrorTotals) computeFigures(now time.Time) {
 	j.GroupsBackSeconds = Age(j.groups.Safe, now)
 	uncounted := j.Coverage.Uncopied > 0 || j.Coverage.Listed.IsZero()
 	j.AtLeast = j.AtLeast || uncounted
-	// The loss is unknown (-1) if the source has topics that are not copied yet, or has never listed its topics (uncounted). A count of 0
-	// that leaves some partitions out (AtLeast) is also shown as unknown, because it would be read as "nothing is missing".
+	// The number of missing records is unknown (-1) if the source has topics that are not copied yet, or has never listed its topics
+	// (uncounted). A count of 0 that leaves some partitions out (AtLeast) is also shown as unknown, because it would be read as "nothing is
+	// missing".
 	partialZero := j.AtLeast && j.LossRecords == 0
 	if uncounted || partialZero {
 		j.LossRecords = -1
@@ -270,8 +274,8 @@ func (j *mirrorTotals) computeFigures(now time.Time) {
 	}
 }
 
-// addBehind adds a trouble for the first of these that is too far behind: the copied records, the list of the source's topics, the topics
-// not copied yet, and the group offsets.
+// addBehind adds a problem if the mirror is too far behind. It checks, in this order, the copied records, the list of the source's topics,
+// the topics not copied yet, and the group offsets. Only the first problem is added.
 func (j *mirrorTotals) addBehind(now time.Time) {
 	describe := j.counts.Command("describe")
 	back := now.Sub(j.groups.Safe)

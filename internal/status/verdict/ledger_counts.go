@@ -29,9 +29,9 @@ type LedgerCounts struct {
 	// TwoSites is set if one installation runs at both sites, so that there is no separate Lockstep at the other site.
 	TwoSites bool
 	Findings Findings
-	// Losses are the groups and ACLs that the source has lost at once.
+	// Losses lists the sudden losses of many groups, ACLs, group configs or quotas on the source.
 	Losses []*lossnote.Loss
-	// Replaced is set if the source has a new topic with the name of a deleted topic whose copy is still kept.
+	// Replaced is set if a topic was deleted and created again on the source, and the destination still keeps the copy of the old topic.
 	Replaced bool
 	// EmptyFor is how long the mirror has had no partition.
 	EmptyFor time.Duration
@@ -77,7 +77,8 @@ func (e PartitionFacts) isAligning() bool {
 		// The partition has an error, or has made no progress for too long.
 		return false
 	}
-	// The partition is in LOG_ALIGNMENT, or is waiting for its turn to enter that state after a switch has moved the clients to the source.
+	// The partition is in LOG_ALIGNMENT, or will enter that state when its turn comes (FailsBackSoon). The second case follows a switch
+	// that has moved the clients to the source.
 	return e.Record.State == epoch.StateLogAlignment || e.FailsBackSoon
 }
 
@@ -101,15 +102,15 @@ type PartitionFacts struct {
 	Unselected      bool
 	DeletedOnSource bool // the partition's topic was deleted on the source
 	WritesBlocked   bool // the partition is STOPPED, but a switch keeps clients from writing to it
-	// NeedsFailback is set if writes are blocked, and only an operator can fail the partition back, because the clients left without the
-	// switch's fence.
+	// NeedsFailback is set if writes are blocked until an operator fails the partition back. That happens when the clients have left this
+	// cluster without a planned switch.
 	NeedsFailback bool
 	// FailsBackSoon is set if writes are blocked, and the partition will fail back automatically when its turn comes.
 	FailsBackSoon bool
 	Diverged      int64    // the number of offsets that the source has beyond the point of the failover
 	WaitingFor    []string // the instances that the partition is waiting for
 	Detach        ledger.DetachStep
-	Levelling     bool // a detach that keeps the offsets is unfinished
+	Levelling     bool // set while a detach with unchanged offsets is unfinished
 	Fill          *ledger.Fill
 	StalledFor    time.Duration // how long the partition has been between two states without progress
 }
@@ -164,11 +165,11 @@ func (c *LedgerCounts) Count(e PartitionFacts) {
 	}
 	next := len(c.Findings)
 	name := nameOf(e.Partition)
-	// A fill and an alignment that has not stalled are steps of a first copy, and end by themselves. For such a transient trouble, the
+	// A fill is a step of a first copy, and ends by itself. So does a LOG_ALIGNMENT that has not stalled. For such a transient problem, the
 	// verdict advises the operator to wait instead of mending anything.
 	transient := t.Kind == KindFill || (t.Kind == KindWaiting && e.isAligning())
 	c.Findings.add("partition", name, transient, t)
-	isFirst := len(c.Findings) > next // a finding keeps only the cause of its first partition
+	isFirst := len(c.Findings) > next // similar problems are merged, and the merged entry keeps only the cause of its first partition
 	if isFirst && (r.State == epoch.StateFailed || r.State == epoch.StateStopped) {
 		c.Findings[next].Named.Add(stored.Failure(t.Cause, r.Mirror, e.Topic)...)
 	}
@@ -182,8 +183,8 @@ func (c *LedgerCounts) Command(verb string, flags ...string) problem.Command {
 // Empty reports whether no partition was counted.
 func (c *LedgerCounts) Empty() bool { return len(c.states) == 0 }
 
-// findings returns a copy of the findings, completed with the details that depend on all partitions. For example, "resume --all" is
-// suggested only if the whole mirror is paused.
+// findings returns a copy of the mirror's problems, completed with the details that depend on all partitions. For example, "resume --all"
+// is suggested only if the whole mirror is paused.
 func (c *LedgerCounts) findings() Findings {
 	fs := slices.Clone(c.Findings)
 	c.fills.describeProgress(fs)
@@ -246,7 +247,7 @@ func (c *LedgerCounts) diagnose(e PartitionFacts) Trouble {
 		t.Command = c.Command("switch --check")
 	case r.State == epoch.StateStopped:
 		t = Trouble{
-			Kind:    KindLate,
+			Kind:    KindDiverged,
 			Title:   "with diverged records on the source",
 			Cause:   "the failover left them behind, or somebody still writes to the source",
 			Remedy:  "Move any such producer to the destination. Then export or append the records.",

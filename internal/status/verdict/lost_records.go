@@ -7,13 +7,15 @@ import (
 )
 
 const (
-	// directWriterLife is how long after its last write a producer that bypasses the proxy counts as still active.
+	// directWriterLife applies to a producer that writes directly to the destination's brokers. The producer counts as active for this long
+	// after its last write.
 	directWriterLife = 5 * time.Minute
-	// IncidentLife is how long a past incident remains a warning. The alerts about the incident last equally long.
+	// IncidentLife is how long the verdict keeps warning of an incident that is over. The alerts about the incident last equally long.
 	IncidentLife = time.Hour
 )
 
-// addIncidents adds findings for records that were lost although the partition is mirrored normally.
+// addIncidents adds problems for records that were lost although the partition is mirrored normally. Either a producer wrote the records
+// directly to the destination's brokers, or the source deleted them before they were mirrored.
 func (fs *Findings) addIncidents(r *Reading, now time.Time) {
 	if age := now.Sub(r.Direct); age < IncidentLife {
 		fs.Add("partition", nameOf(r.Entry), Trouble{

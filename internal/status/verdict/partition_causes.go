@@ -61,7 +61,7 @@ func (s *Sample) diagnose(r *Reading, instance string, now time.Time) Trouble {
 func isCopying(s epoch.State) bool { return s == epoch.StateMirroring || s == epoch.StateEpochFencing }
 
 // destinationRemedy returns the remedy for a failed write to the destination. It searches the error's text for the name of Kafka's error
-// code, because the text keeps that name however the error was passed on.
+// code. The text keeps that name, no matter how the error was passed on.
 func destinationRemedy(r *Reading) string {
 	switch cause := r.DestinationError; {
 	case r.DestinationKind != "":

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// This file has the rule for advising the operator to wait. That advice is given only for work that has made progress within [StallAfter],
-// or that ends within a time that the advice states. In all other cases, the advice says what to mend.
+// This file has the rule for advising the operator to wait. Waiting is advised if the work has made progress within [StallAfter], or if the
+// advice can say when the work will end. In all other cases, the advice says what to mend.
 
 // StallAfter is how long work may show no progress before it counts as stalled.
 const StallAfter = 30 * time.Second
@@ -23,7 +23,8 @@ func StallText(stalledFor time.Duration) string {
 	return "nothing has moved for " + Duration(stalledFor.Round(time.Second).Seconds())
 }
 
-// markIfStalled changes a trouble whose work has stalled. It adds the stall to the cause, and replaces the remedy, which assumes progress.
+// markIfStalled changes the problem t if the work that t describes has stalled. It adds the stall's duration to the cause. It also replaces
+// the remedy, because the original remedy assumes progress.
 func markIfStalled(t *Trouble, stalledFor time.Duration) {
 	if stall := StallText(stalledFor); stall != "" {
 		t.Cause += "; " + stall
@@ -35,7 +36,7 @@ const (
 	// assumedRate is the rate, in bytes per second, that is assumed for a backlog whose real rate can't be measured. It is the speed of a
 	// modest network link.
 	assumedRate = 20e6
-	// oneFetch is the size in bytes of a backlog that even a throttled mirror fetches at once.
+	// oneFetch is the number of bytes that even a throttled mirror gets in a single fetch.
 	oneFetch = 1 << 20
 )
 
@@ -50,7 +51,8 @@ type Backlog struct {
 	// Limited is set if the mirror's own rate limit slows the copy. A failover ignores that limit, so Seconds is then based on an assumed
 	// rate.
 	Limited bool `json:"limited,omitempty"`
-	// Why is the trouble of the partition that is furthest behind. Its kind is empty if no partition is behind.
+	// Why is the problem of a stalled partition, or else of the partition that lacks the most bytes. Why.Kind is empty if no partition is
+	// behind.
 	Why Trouble `json:"why,omitzero"`
 }
 
@@ -84,8 +86,8 @@ type backlogSum struct {
 	worst       float64 // the missing bytes of the partition in Why; infinite if that partition has stalled
 }
 
-// add counts a partition. t is the partition's trouble, and may be empty. The missing bytes are added to b.slow if they will be copied at
-// the partition's measured rate. They are added to b.quick if at least assumedRate can be expected.
+// add counts a partition. t is the partition's problem, and may be empty. If the partition is expected to keep its measured rate, its
+// missing bytes are added to b.slow. If at least assumedRate can be expected, the bytes are added to b.quick.
 func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	if r.Records <= 0 || !isCopying(r.Entry.Record.State) {
 		return
@@ -99,14 +101,15 @@ func (b *backlogSum) add(s *Sample, r *Reading, t Trouble, now time.Time) {
 	// counts as lagging if it has been behind for longer than s.Quiet, or if a quota spreads its backlog over many fetches.
 	lagging := loss > s.Quiet || (throttled && bytes > oneFetch)
 	clusterTrouble := t.Kind == KindDestination || t.Kind == KindSource
-	// A partition is unhindered if no quota slows it down, and the time since records last arrived (r.Still) is normal.
+	// A partition is unhindered if no quota slows it down, and if records have arrived within the normal wait for the source (s.Quiet).
 	unhindered := r.Still < s.Quiet && !throttled
 	switch {
 	case r.Limited && !clusterTrouble && !throttled:
 		// Only the mirror's own rate limit slows the partition, and a failover ignores that limit.
 		b.Limited = true
 		b.quick.bytes += bytes
-	case !lagging || r.Held != nil: // a switch deals with open transactions before it copies
+	case !lagging || r.Held != nil:
+		// an open transaction doesn't make the copy slow, because a switch deals with open transactions first
 		b.quick = backlogPart{b.quick.bytes + bytes, b.quick.rate + max(r.Rate, 0)}
 	case r.Still >= StallAfter, r.Still >= s.Quiet && t.Kind != KindBehind:
 		weight = math.Inf(1)
@@ -143,8 +146,8 @@ func (b *backlogSum) total() Backlog {
 	return b.Backlog
 }
 
-// Amount formats the size of a backlog and the time needed to copy it. The result is empty for a stalled backlog, because the size is
-// estimated from the records that arrive.
+// Amount formats the size of a backlog and the time needed to copy it. The result is empty for a stalled backlog, because the size can be
+// estimated only while records arrive.
 func (b *Backlog) Amount() string {
 	switch {
 	case b.Bytes <= 0 || b.Seconds < 0:
@@ -172,15 +175,15 @@ type Progress struct {
 func (p *Progress) StallText(partitions []string) string {
 	least := time.Duration(0)
 	for i, name := range partitions {
-		if still := p.StalledFor[name]; i == 0 || still < least {
-			least = still
+		if stalledFor := p.StalledFor[name]; i == 0 || stalledFor < least {
+			least = stalledFor
 		}
 	}
 	return StallText(least)
 }
 
-// Obstacle returns the trouble that delays a partition. It prefers the partition's own trouble, then the backlog's trouble, then any
-// blocking trouble, and returns nil if there is none. The partitions of a failover wait for each other, so Obstacle also returns the name
+// Obstacle returns the problem that delays a partition, or nil if there is none. It prefers the partition's own problem, then the problem
+// of the slowest partition, then any blocking problem. The partitions of a failover wait for each other, so Obstacle also returns the name
 // of the partition that is really behind.
 func (p *Progress) Obstacle(partition string) (behind string, _ *Trouble) {
 	find := func(f func(Trouble) bool) *Trouble {

@@ -63,8 +63,8 @@ func (v *Verdict) advise(text string, c problem.Command) Step {
 	return Step{text, c}
 }
 
-// flagSerious marks the verdict as serious if there are serious troubles. It also adds the troubles to a headline that would otherwise read
-// as good news.
+// flagSerious marks the verdict as serious if the given list of lasting, blocking problems is not empty. It also adds those problems to a
+// headline that would otherwise read as good news.
 func (v *Verdict) flagSerious(serious []Trouble) {
 	if v.Situation == IsUnknown {
 		v.Serious = v.Serious || len(serious) > 0
@@ -74,7 +74,7 @@ func (v *Verdict) flagSerious(serious []Trouble) {
 	}
 }
 
-// UnderWay reports whether everything that keeps the verdict from being Ready will end by itself.
+// UnderWay reports whether all obstacles to the state Ready will end by themselves.
 func (v *Verdict) UnderWay() bool {
 	return !v.Serious && slices.Contains([]Situation{IsStarting, IsCopying, IsMoved}, v.Situation)
 }
@@ -117,11 +117,11 @@ func (j *mirrorTotals) decide(findings Findings, recentlyStarted bool) {
 		j.setHeadline(IsReady, headReady, j.lossText(headReady), Step{Text: nothingToDo})
 		j.advise("The source still answers. If you want to fail over, this catches up first:", failover)
 	}
-	// lost lists the troubles about data that the source has lost and the copy still has. These get their own headline, because a plain
-	// "not ready" would discourage the operator from moving to the cluster that has the data.
+	// The variable lost lists the problems that say that the source has lost data. The copy still has that data. These problems get their
+	// own headline, because a plain "not ready" would discourage the operator from moving the clients to the copy.
 	lost, others := splitByKind(blockers, KindSourceLoss)
 	notReady := j.State == NotNow || j.State == Unknown
-	// If no partition is mirrored any more (measured) and some are failing over (stopping), the headline "Failing over" stays.
+	// The headline "Failing over" must stay if some partitions are failing over (c.stopping) and none is mirrored any more (c.measured).
 	notFailingOver := c.measured > 0 || c.stopping == 0
 	if len(lost) > 0 && notReady && notFailingOver {
 		j.State = NotNow
@@ -191,26 +191,26 @@ func (j *mirrorTotals) describeFailedOver(switchover problem.Command) {
 // read. The facts complete the verdict for one direction of mirroring, from the cluster From to the cluster To.
 type SiteFacts struct {
 	From, To string // the names of the source and the destination
-	// FromHasClients is set if clients use the cluster From. WavesApart is set if the clients of some waves use the cluster To.
-	FromHasClients, WavesApart bool
-	Migration                  bool // the clients are meant to end up on the second cluster in the configuration
-	Moved                      bool // From is that second cluster, and has all clients
-	FailedOver                 bool // the clients were moved to From with --lost, and To has not copied from it since
-	Disputed                   bool // each cluster was put in use independently of the other
-	JustMoved                  bool // the clients have moved to From within [StallAfter]
-	// Read is set if the instance's copy of the ledger of the cluster To is up to date. ToAwaitsFailback is set if the cluster To waits for
-	// a failback.
+	// FromHasClients is set if clients use the cluster From. WavesElsewhere is set if the clients of some waves use the cluster To.
+	FromHasClients, WavesElsewhere bool
+	Migration                      bool // the clients are meant to end up on the second cluster in the configuration
+	Moved                          bool // set if From is the second cluster in the configuration, and has all clients
+	FailedOver                     bool // the clients were moved to From with --lost, and To has not copied from it since
+	Disputed                       bool // each cluster was put in use independently of the other
+	JustMoved                      bool // the clients have moved to From within [StallAfter]
+	// Read is set if the instance has an up-to-date copy of the ledger on the cluster To. ToAwaitsFailback is set if the cluster To waits
+	// for a failback.
 	Read, ToAwaitsFailback bool
 	// These fields describe the ledger of the cluster From. When that cluster stops responding, FromSilent becomes true well before
 	// FromReadable becomes false.
-	FromReadable, FromSilent, FromEmptied bool
+	FromReadable, FromSilent, FromLedgerReplaced bool
 	// Troubles are added to the verdict's own troubles. Starting lists further troubles, which are normal while an instance starts.
 	Troubles, Starting []Trouble
 }
 
 // ApplySites completes the result for one direction of mirroring with the facts about both clusters.
 func (res *Result) ApplySites(s *SiteFacts) {
-	// an empty list must not become null in JSON
+	// Insert keeps an empty list non-nil, so that the list doesn't become null in JSON.
 	res.Troubles = slices.Insert(res.Troubles, 0, slices.Concat(s.Troubles, s.Starting)...)
 	order := func(t Trouble) int {
 		return slices.Index([]bool{
@@ -228,8 +228,8 @@ func (res *Result) ApplySites(s *SiteFacts) {
 	res.sumUp()
 }
 
-// expectedAfterFailover reports whether a trouble only says that the cluster that was declared lost doesn't copy from the other cluster
-// yet. That is normal after a failover, so the headline doesn't call it a serious problem.
+// expectedAfterFailover reports whether a problem is a normal result of a switch with --lost. After such a switch, the lost cluster doesn't
+// copy from the cluster in use yet. The headline doesn't call such a problem serious.
 func (s *SiteFacts) expectedAfterFailover(t Trouble) bool {
 	switch {
 	case !s.FailedOver:
@@ -239,13 +239,14 @@ func (s *SiteFacts) expectedAfterFailover(t Trouble) bool {
 		// Some topics are mirrored only after a failback.
 		return true
 	case t.Kind == KindLedger && !s.Read && s.FromReadable:
-		// The ledger that can't be read is that of the lost cluster, and not that of the cluster in use.
+		// The unreadable ledger belongs to the lost cluster. The ledger of the cluster in use can be read.
 		return true
 	case t.Kind == KindWaiting:
 		// Some partitions are waiting to be mirrored from the cluster in use.
 		return true
 	case t.Kind == KindDisputed && !s.Disputed:
-		// The lost cluster is back with records that the other one lacks, but there is no dispute about which one has the clients.
+		// The lost cluster is back, and has records that the cluster in use lacks. But it is clear which of the two clusters has the
+		// clients.
 		return true
 	}
 	return false
@@ -262,9 +263,9 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 	if s.Migration {
 		notReady = "Not ready to move"
 	}
-	unread, _ := splitByKind(own, KindSource) // the serious troubles with reading the source
+	unread, _ := splitByKind(own, KindSource) // the serious problems that are errors in reading from the source
 	// The cluster in use has stopped responding. A cluster that has come back without its ledger doesn't count as silent.
-	inUseSilent := s.FromHasClients && s.FromSilent && !s.FromEmptied
+	inUseSilent := s.FromHasClients && s.FromSilent && !s.FromLedgerReplaced
 	// The ledger of cluster s.To is up to date, but shows no partition that is copied into that cluster.
 	nothingFollows := s.Read && v.Partitions == 0
 	switch {
@@ -275,8 +276,9 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 		v.general = true
 	case v.State == SourceGone:
 	case inUseSilent && v.sourceSilent && len(unread) > 0:
-		// No partition gets responses from the source either, and the mirror reports errors about the source. The mirror takes longer to
-		// conclude that the source is gone. Report the silence now, because the operator would read "not ready" as "don't fail over".
+		// The cluster in use has stopped responding, both for its ledger and for all mirrored partitions, and the mirror reports errors
+		// about it. The mirror takes longer to conclude that its source is gone. Report the silence now, because the operator would read
+		// "not ready" as "don't fail over".
 		v.setHeadline(IsGone, "Cluster "+s.From+" silent for "+Duration(v.SourceSilentSeconds), v.lossBoundsText(), Step{
 			ifDown, problem.Run("switch --to", s.To, "--lost"),
 		})
@@ -298,7 +300,7 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 		v.general = true
 	case s.Moved:
 		v.describeMoved(s)
-	case uncopied && s.WavesApart:
+	case uncopied && s.WavesElsewhere:
 		v.setHeadline(IsGone, capitalise(titles(own)), "it has the clients of some waves, and nothing is copied", Step{v.Advice, v.Command})
 	case uncopied:
 		v.setHeadline(IsNotReady, notReady, titles(v.serious)+"; the clients are on "+s.From+", and nothing is copied", Step{Text: mendFirst})
@@ -316,8 +318,9 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 		})
 	}
 	v.flagSerious(v.serious)
-	// Cluster s.To is back and waits for a failback, and correctState has put that failback into Advice and Command. The failback is the
-	// next step, unless the operator must first choose a cluster (Disputed), or mend something that stops the clients or the failback.
+	// Cluster s.To is back and waits for a failback, and correctState has put that failback into Advice and Command. The failback becomes
+	// the next step, with two exceptions. The operator may first have to choose a cluster (Disputed), or to mend something that stops the
+	// clients or the failback.
 	failbackDue := s.Read && s.ToAwaitsFailback && !s.Disputed
 	if v.State == NotNow && failbackDue && !slices.ContainsFunc(v.serious, comesBeforeFailback) {
 		v.Next = Step{v.Advice, v.Command}
@@ -329,7 +332,7 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 func (v *Verdict) describeRefused(s *SiteFacts, copyReady bool) {
 	_, others := splitByKind(v.serious, needs.KindRefused)
 	next := Step{Text: mendFirst}
-	if copyReady && len(others) == 0 && !s.WavesApart {
+	if copyReady && len(others) == 0 && !s.WavesElsewhere {
 		next = Step{
 			"Mend the first problem below, or see whether the clients would work on " + s.To + ":",
 			problem.Run("switch --to", s.To, "--check"),
@@ -358,13 +361,13 @@ func (v *Verdict) correctState(s *SiteFacts, blocked bool) {
 			problem.Run("failback --all"))
 	case !s.Read && s.FromHasClients && s.FromReadable:
 		v.State = NotNow
-		if s.WavesApart && v.Situation != IsStarting {
+		if s.WavesElsewhere && v.Situation != IsStarting {
 			v.advise("If it is down for those too, bring them to "+s.From+":", problem.Run("switch --to", s.From, "--lost"))
 		}
 	}
 	for _, c := range []*problem.Command{&v.Command, &v.Next.Command} {
-		if s.FromEmptied && isPlannedSwitch(*c) {
-			// A planned switch needs both ledgers, and cluster s.From has lost its own.
+		if s.FromLedgerReplaced && isPlannedSwitch(*c) {
+			// A planned switch needs both clusters' ledgers, but cluster s.From has lost its ledger.
 			*c = c.With("--source-lost")
 		}
 	}
@@ -377,7 +380,7 @@ func isPlannedSwitch(c problem.Command) bool {
 
 func (v *Verdict) describeFailedOverTo(s *SiteFacts, all []Trouble) {
 	detail := s.To + " is back, and follows " + s.From + " only after a failback"
-	if late, _ := splitByKind(all, KindDisputed); len(late) > 0 {
+	if diverged, _ := splitByKind(all, KindDisputed); len(diverged) > 0 {
 		detail = s.To + " is back with records that " + s.From + " lacks, and follows it only after a failback"
 	}
 	if !s.Read || !s.ToAwaitsFailback {
@@ -407,9 +410,9 @@ func (v *Verdict) describeMoved(s *SiteFacts) {
 	}
 }
 
-// DescribeEmptied replaces the verdict when waves are on both clusters, and one cluster has lost its ledger. The lost ledger is then the
+// DescribeLostLedger replaces the verdict when waves are on both clusters, and one cluster has lost its ledger. The lost ledger is then the
 // root cause, no matter which wave supplied the headline.
-func (res *Result) DescribeEmptied(cluster, other string) {
+func (res *Result) DescribeLostLedger(cluster, other string) {
 	res.State = NotNow
 	res.setHeadline(IsNotReady, "Cluster "+cluster+" has come back without its ledger", "the fronts are shut for its waves",
 		res.advise("If it has lost its topics too, bring their clients to "+other+":", problem.Run("switch --to", other, "--lost")))
@@ -429,7 +432,7 @@ func (res *Result) ListCommands() { res.Commands = res.troubleCommands() }
 // Reword applies w to all texts and commands of the result, so that they use the clusters' configured names.
 func (res *Result) Reword(w problem.Wording) {
 	named := res.troubleCommands()
-	word := func(v *Verdict) {
+	reword := func(v *Verdict) {
 		for _, text := range []*string{&v.Headline, &v.Text, &v.Advice, &v.Next.Text} {
 			*text = w.Text(*text, named...)
 		}
@@ -439,9 +442,9 @@ func (res *Result) Reword(w problem.Wording) {
 			v.serious[i] = w.Problem(v.serious[i])
 		}
 	}
-	word(&res.Verdict)
+	reword(&res.Verdict)
 	for i := range res.Mirrors {
-		word(&res.Mirrors[i].Verdict)
+		reword(&res.Mirrors[i].Verdict)
 	}
 	for i := range res.Troubles {
 		res.Troubles[i] = w.Problem(res.Troubles[i])

@@ -36,8 +36,8 @@ func (c *Coverage) Add(topic string, since time.Time) {
 	}
 }
 
-// Until returns the time before which the source acknowledged records only in partitions that the ledger has. It is zero if
-// there is no such time.
+// Until returns the time up to which the ledger is known to cover the source. Every record that the source acknowledged before that time is
+// in a partition that the ledger has. The result is zero if there is no such time.
 func (c Coverage) Until() time.Time {
 	if c.Uncopied == 0 {
 		return c.Listed
@@ -65,8 +65,9 @@ func newestCoverage(reports []*Report, mirror string) (newest Coverage) {
 	return newest
 }
 
-// CoverageOf combines the Coverage that the instances have reported for a mirror. It starts from the report with the newest list of topics.
-// That report's instance may have died, and the ledger may have changed since. So a worse result from a running instance takes precedence.
+// CoverageOf combines the instances' reports on which of a mirror's topics are not copied yet. It starts from the report with the newest
+// list of the source's topics. But the instance that wrote this report may have died, and the ledger may have changed since. So a worse
+// result from a running instance takes precedence.
 func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	joined := newestCoverage(reports, mirror)
 	for _, r := range byInstance(reports) {
@@ -82,7 +83,8 @@ func CoverageOf(reports []*Report, mirror string, now time.Time) Coverage {
 	return joined
 }
 
-// NotCopiedYet returns the trouble for a source topic that the mirror is about to begin copying, and that was not created just now.
+// NotCopiedYet returns the problem to report for a source topic that the mirror is still setting up. It is not used for a topic that was
+// created just now.
 func NotCopiedYet() Trouble {
 	return Trouble{
 		Kind: KindUnmeasured, Blocks: true, Title: "not copied yet", Cause: "the source has them, and the mirror is still setting them up",

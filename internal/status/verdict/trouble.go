@@ -28,7 +28,7 @@ const (
 	KindWaiting      = "waiting"
 	KindTransaction  = "transaction"
 	KindBehind       = "behind"
-	KindLate         = "late"
+	KindDiverged     = "late"
 	KindRetention    = "retention"
 	KindGroups       = "groups"
 	KindConfig       = "config"
@@ -41,18 +41,18 @@ const (
 	KindLedgerConfig = ledger.WrongConfigs
 )
 
-// These are the kinds that only an installation at two sites has.
+// These kinds of troubles occur only in an installation at two sites.
 const (
 	KindDisputed = "disputed"
 	KindSite     = "site"
 	KindFront    = "front"
 )
 
-// AffectsClusterInUse reports whether a trouble is relevant when it is found on the cluster that has the clients. For example, it is not
-// relevant that nothing is mirrored into that cluster.
+// AffectsClusterInUse reports whether a problem matters if it is found on the cluster that has the clients. For example, nothing is
+// mirrored into that cluster, but that is normal.
 func AffectsClusterInUse(t Trouble) bool {
 	return slices.Contains([]string{
-		KindLedger, KindLedgerConfig, KindFailed, KindLate, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused,
+		KindLedger, KindLedgerConfig, KindFailed, KindDiverged, KindDetach, KindUnwritable, KindDroppedCommits, needs.KindRefused,
 	}, t.Kind)
 }
 
@@ -70,7 +70,7 @@ func rank(t *Trouble) int {
 	order := []string{
 		KindLedger, KindSourceGone, needs.KindRefused, KindSourceLoss, KindDestination,
 		KindFailed, KindTopicFailed, KindSource, KindInstanceGone, KindUnmeasured,
-		KindPaused, KindWaiting, KindTransaction, KindBehind, KindLate, KindRetention, KindGroups, t.Kind,
+		KindPaused, KindWaiting, KindTransaction, KindBehind, KindDiverged, KindRetention, KindGroups, t.Kind,
 	}
 	if t.Blocks {
 		return slices.Index(order, t.Kind) - len(order)
@@ -78,13 +78,13 @@ func rank(t *Trouble) int {
 	return slices.Index(order, t.Kind)
 }
 
-// Finding is a problem for the verdict whose affected partitions or topics are still being counted. If Noun is set, the finished problem's
-// title will begin with the count and the noun, as in "5 partitions behind".
+// Finding is a problem for the verdict, while the partitions or topics that have the problem are still being counted. If Noun is set, the
+// problem's final title will begin with the count and the noun, as in "5 partitions behind".
 type Finding struct {
 	Trouble
 	Noun string `json:"noun,omitempty"`
 
-	// The following fields are not stored in reports, because earlier releases would reject them.
+	// The following fields are not stored in the ledger with an instance's report, because earlier releases would reject them.
 	transient bool     // the finding is a normal step of a first copy
 	names     []string // all partitions or topics for which the finding was added
 }
@@ -96,7 +96,7 @@ type Findings []Finding
 // These constants limit the size of a list of findings.
 const (
 	maxWhere  = 3
-	maxCauses = 3 // entries with the same title and different causes
+	maxCauses = 3 // the most entries that have the same title and different causes
 	maxText   = 600
 )
 
@@ -142,7 +142,7 @@ func (fs *Findings) join(f Finding) *Finding {
 			continue
 		}
 		if to.Cause == f.Cause && to.Remedy == f.Remedy {
-			// reports that came through the ledger lack the commands, so add any that f has
+			// A finding that was read from the ledger has no list of suggested commands, so add the commands that f has.
 			to.Named.Add(f.Named...)
 		}
 		to.Blocks = to.Blocks || f.Blocks
@@ -199,8 +199,8 @@ func splitByKind(troubles []Trouble, kind string) (of, others []Trouble) {
 	return of, others
 }
 
-// restoredCommands returns the commands that appear in a trouble's sentences. It is needed for troubles from the ledger, which doesn't
-// store the list of commands.
+// restoredCommands returns the commands that appear in a problem's sentences. It is needed for problems that were read from the ledger,
+// because the ledger doesn't store the list of commands.
 func restoredCommands(t Trouble) problem.Commands {
 	if AwaitsFailback(t) {
 		return problem.Commands{problem.Run("diverged export --all --output diverged.jsonl")}.In(t.Remedy)

@@ -20,7 +20,7 @@ type State string
 // These are the states.
 const (
 	Ready      State = "ready"       // the loss is measured and small
-	NotNow     State = "not_now"     // a trouble blocks
+	NotNow     State = "not_now"     // a problem stands in the way of a failover
 	SourceGone State = "source_gone" // the source responds to no instance, so waiting won't improve the copy
 	FailedOver State = "failed_over" // every partition accepts writes on the destination
 	Unknown    State = "unknown"     // the ledger can't be read, or nothing is mirrored
@@ -29,9 +29,9 @@ const (
 // States lists the states, the most urgent first.
 func States() []State { return []State{SourceGone, NotNow, Unknown, Ready, FailedOver} }
 
-// A figure that exceeds its limit below becomes a trouble.
+// If a measured time exceeds its limit among these constants, the verdict reports a problem.
 const (
-	// MaxLoss is the greatest possible loss, as a time of writes, at which a mirror still counts as ready.
+	// MaxLoss limits how many seconds of writes a failover may lose. A mirror that could lose more doesn't count as ready.
 	MaxLoss = 30 * time.Second
 	// MaxGroupsBack is how far the copied group offsets may lag while a mirror still counts as ready. It is higher than MaxLoss, because
 	// old offsets only make consumers read records again.
@@ -48,8 +48,8 @@ const (
 type Verdict struct {
 	State State  `json:"state"`
 	Text  string `json:"text"`
-	// Headline is the beginning of Text. Serious is set if something is wrong that won't end by itself, and that is not normal in the
-	// situation. Earlier releases don't send Situation, Headline, Serious and Next.
+	// Headline is the beginning of Text. Serious is set if a problem won't end by itself, and is not normal in the current Situation.
+	// Earlier releases don't send Situation, Headline, Serious and Next.
 	Situation Situation `json:"situation"`
 	Headline  string    `json:"headline"`
 	Serious   bool      `json:"serious"`

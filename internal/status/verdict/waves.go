@@ -42,7 +42,8 @@ func (res *Result) Join(other *Result) {
 	res.ZeroLoss = res.ZeroLoss.join(other.ZeroLoss)
 }
 
-// join merges two descriptions, either of which may be nil. If both list the same topic, the entry with the worse protection is kept.
+// join merges two reports on zero_loss, either of which may be nil. If both list the same topic, the entry with the worse protection is
+// kept.
 func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 	if z == nil || other == nil {
 		return cmp.Or(z, other)
@@ -65,9 +66,9 @@ func (z *ZeroLoss) join(other *ZeroLoss) *ZeroLoss {
 // KindUnwritable is the kind of the trouble that [Unwritable] returns.
 const KindUnwritable = "unwritable"
 
-// Unwritable returns the trouble for a topic that is still mirrored, and so read-only, although its mirror's clients have moved to the
-// destination. With waves, the trouble blocks, because all producers connect through the fronts. Without waves, it is only a warning,
-// because the topic's producers may be using the source's brokers directly.
+// Unwritable returns the problem to report for a topic that is still mirrored although its mirror's clients have moved to the destination.
+// The topic is read-only for those clients. With waves, the problem makes the verdict "not ready", because all producers connect through
+// the fronts. Without waves, it is only a warning, because the topic's producers may be using the source's brokers directly.
 func Unwritable(topic string, c *LedgerCounts, inWaves bool) Trouble {
 	return Trouble{
 		Kind: KindUnwritable, Blocks: inWaves, Title: "read-only for the clients that have moved",

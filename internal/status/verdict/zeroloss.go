@@ -9,7 +9,7 @@ import (
 // These are the kinds of troubles with zero_loss.
 const (
 	KindUnprotected = "unprotected" // a failover might lose records of a topic that zero_loss selects
-	KindHeld        = "held"        // clients wait for the other cluster
+	KindHeld        = "held"        // the hold makes clients wait for the other cluster
 	KindReplicas    = "replicas"    // a cluster's settings weaken the protection, which is otherwise in force
 )
 
@@ -26,5 +26,6 @@ type ZeroLoss struct {
 	LiftedUntil time.Time `json:"lifted_until,omitzero"`
 }
 
-// Counted converts findings about a mirror into troubles, for a caller that adds them to a finished verdict.
+// Counted converts the collected findings about a mirror into finished problems, with the counts in their titles. It is for a caller that
+// adds problems to a finished verdict.
 func (fs *Findings) Counted(mirror string) []Trouble { return fs.troubles(mirror) }

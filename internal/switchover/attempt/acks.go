@@ -127,8 +127,9 @@ func silentWarning(ids []string) string {
 		"end them, or take them out of the clients' address"
 }
 
-// slowWritesRemedy is the advice for a client whose pending writes delay the switch's fence. A front forwards writes only as fast as the
-// broker reads them. So the writes that were sent before the broker first throttled the client are eventually finished.
+// slowWritesRemedy is the advice for the operator when a client's pending writes delay the state FENCED. Waiting helps, because a front
+// forwards writes only as fast as the broker reads them. So the writes that the client sent before the broker first throttled it eventually
+// finish.
 const slowWritesRemedy = "switch when the broker has taken them, or stop that client or raise its quota"
 
 // plannedInstancesGate checks whether the instances are ready for a planned switch.
@@ -183,7 +184,7 @@ func (s *switchLeader) instancesGate(mirror string, lost bool) switchover.Gate {
 	return switchover.Gate{Name: name, Level: switchover.OK, Text: fmt.Sprintf("%d of %d are alive", len(all), len(all))}
 }
 
-// slowWritesWarning returns a front's message about a client whose pending writes would delay the switch's fence. It returns "" if no front
+// slowWritesWarning returns a front's message about a client whose pending writes would delay the state FENCED. It returns "" if no front
 // has reported such a client.
 func slowWritesWarning(fronts map[string]ledger.SwitchAck, st ledger.Switch) string {
 	for _, id := range slices.Sorted(maps.Keys(fronts)) {

@@ -128,9 +128,8 @@ func (s *Service) translateRequest(req switchover.Request) (*switchLeader, reque
 		return nil, r, badRequest("--max-pause is out of range", "choose at most "+longestPause.String())
 	case r.Lost && arrives:
 		if r.Mirror == s.Whole || l.IsWave(r.Mirror) {
-			// A switch with --lost moves the whole mirror and all its waves, whichever of them the request specifies. The switch begins
-			// with the first of them that needs to be switched. The mirror comes before its waves, because the mirror's switch lifts the
-			// hold.
+			// A switch with --lost moves the whole mirror and all its waves, whichever of them the request specifies. Begin with the first
+			// mirror or wave that needs to be switched. The mirror comes before its waves, because the mirror's switch lifts the hold.
 			all := append([]string{s.Whole}, l.Selection(s.Whole).Waves()...)
 			if i := slices.IndexFunc(all, l.otherCluster(nil).needsLostSwitch); i >= 0 {
 				r.Mirror = cmp.Or(all[i], r.Mirror)
@@ -149,9 +148,9 @@ func badRequest(cause, remedy string) error {
 func (s *Service) reportingLeader(mirror, to string) (*switchLeader, string, error) {
 	l, r, err := s.translateRequest(switchover.Request{Mirror: mirror, To: to})
 
-	// If to is empty, translateRequest has chosen the second cluster. But only the switchLeader that ran a switch has its report. The first
-	// cluster ran the newest switch in two cases: the second cluster's ledger has only a copy of the state (Leader is set), or that ledger
-	// has an earlier attempt.
+	// Only the switchLeader that ran a switch has the switch's report. If to is empty, translateRequest has chosen the second cluster, but
+	// the first cluster's switchLeader may have run the newest switch. That is the case if the second cluster's state is only a copy
+	// (Leader is set), or belongs to an earlier attempt.
 	states := s.States(r.Mirror)
 	firstLedLast := states[sites.Second].Leader != "" || states[sites.First].Attempt > states[sites.Second].Attempt
 	if to == "" && firstLedLast {

@@ -33,7 +33,7 @@ type attempt struct {
 	m        *switchover.Mirror
 	req      request
 	from, to attemptCluster
-	other    otherCluster // the cluster, from or to, whose ledger doesn't lead the attempt
+	other    otherCluster // other is the cluster, either from or to, whose ledger doesn't decide the switch.
 	// copyRequest holds the options for completing the copy. They come from the operator's request, the gates and the fronts.
 	copyRequest followRequest
 	st          ledger.Switch // the newest state that the attempt has stored
@@ -41,23 +41,24 @@ type attempt struct {
 	fencedAt       time.Time // when the state FENCED began
 	deadline       time.Time // the time limit for the states FENCED and HELD
 	decidedAt      time.Time
-	failover       *switchFailover // nil unless the clients move to the leading cluster
+	failover       *switchFailover // failover is nil unless the clients move to the cluster whose ledger decides the switch.
 	peerResult     failoverResult  // peerResult is the other cluster's response, if the clients move to that cluster.
 	siblingsResult failoverResult  // the result of the work for other mirrors and waves
 	membersResult  failoverResult  // the warnings about groups that move without their members
 	seats          *seating.Mover  // nil unless the switch is planned and the installation has two sites
 	unmirrored     unmirroredReturn
 	prefetched     *prefetchedProducers
-	armedWatch     trackedWrites
+	armedWrites    trackedWrites
 	// preFence holds the log ends that were read before the state FENCED. It is nil unless all transactions had ended by then.
 	preFence    *preFenceEnds
 	handover    txnHandover
 	silent      []string             // the instances whose fronts have not responded to a switch with --lost
 	siblings    *siblingWaves        // nil unless the mirror's source has other mirrors
 	waveReports []*switchover.Report // waveReports has the reports of the other waves that a switch with --lost moves too.
-	// idleLostSwitchNote is the ledger note that says that a switch with --lost has moved no client. [otherSite.arm] sets it.
-	stayedNote *ledger.Note
-	// unmovedTxnIDs are the transactional ids that only the clients of other mirrors and waves use. This switch doesn't move those ids.
+	// noMoveNote is the ledger note that says that a switch with --lost has moved no client. [otherSite.arm] sets it.
+	noMoveNote *ledger.Note
+	// unmovedTxnIDs are the transactional ids that are used only by the clients of other mirrors and waves. This switch doesn't move those
+	// ids.
 	unmovedTxnIDs map[string]bool
 	// returning is true if the clients have been on the destination before. It is set only if both clusters have a ledger.
 	returning bool
@@ -189,8 +190,8 @@ func (s *switchLeader) warmUp(ctx context.Context, r request, m *switchover.Mirr
 
 // abandon gives an attempt up. It returns nil when the ledger shows that the attempt has ended, whether or not the clients have moved.
 //
-// A state whose Leader is set is a copy from the other cluster's ledger, so the state can't be given up in this ledger. Such a state is
-// Foreign if a separate installation serves the other ledger.
+// A state whose Leader is set is a copy from the other cluster's ledger, so the state can't be given up in this ledger. If a separate
+// installation serves the other ledger (IsForeign), abandon returns an error that says where to cancel the switch.
 func (s *switchLeader) abandon(ctx context.Context, mirror string, attempt int64, why string) error {
 	for {
 		st := s.State(mirror)
@@ -215,7 +216,7 @@ func (a *attempt) run(ctx context.Context) {
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	undecided, decide := context.WithCancel(ctx)
-	a.storeStayedNote(ctx)
+	a.storeNoMoveNote(ctx)
 	if a.seats != nil {
 		keeping.Go(func() { a.keepSeats(ctx, undecided) })
 	}
@@ -329,12 +330,13 @@ func (a *attempt) arm(ctx context.Context) (err error) {
 	defer cancel()
 	err = a.announceGroups(ctx)
 	if err == nil {
-		a.armedWatch, err = a.propagateState(ctx)
+		a.armedWrites, err = a.propagateState(ctx)
 	}
 	return err
 }
 
-// prepare makes the cluster that the clients move to store its failover commands in advance, and find the idle topics.
+// prepare runs in the state ARMED, for the cluster that the clients move to. It has the failover commands stored in advance, and finds the
+// idle topics, which are completely copied and get no writes.
 func (a *attempt) prepare(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
@@ -349,7 +351,7 @@ func (a *attempt) fence(ctx context.Context) error {
 	}
 	fenced, err := a.propagateState(ctx)
 	if a.preFence != nil {
-		a.copyRequest.Touched = fenced.touchedSince(a.armedWatch)
+		a.copyRequest.Touched = fenced.touchedSince(a.armedWrites)
 	}
 	return err
 }
@@ -456,7 +458,7 @@ func (a *attempt) propagateState(ctx context.Context) (all trackedWrites, _ erro
 	}
 
 	// With a single ledger, the fronts write their acknowledgements to that ledger. With two sites, the fronts follow the other cluster's
-	// ledger, so the other cluster's switchLeader waits for them.
+	// ledger. That cluster's switchLeader then waits for the fronts, when sendState passes it the state.
 	if a.s.frontsLeader() == a.s {
 		if err := a.s.awaitAcks(ctx, a.m.Mirror, a.st); err != nil {
 			return all, err
@@ -464,7 +466,7 @@ func (a *attempt) propagateState(ctx context.Context) (all trackedWrites, _ erro
 		all.join(a.s.readTrackedWrites(a.m.Mirror, a.st))
 	}
 	there, err := a.sendState(ctx, followRequest{})
-	all.join(there.Watched)
+	all.join(there.TrackedWrites)
 	return all, err
 }
 

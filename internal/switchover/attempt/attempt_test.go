@@ -332,8 +332,8 @@ func TestGrowth(t *testing.T) {
 		"a transaction hangs":   {ends.End{Log: 9, High: 9, Stable: 4}, ends.End{Log: 9, High: 9, Stable: 4}, 0, true, false},
 		"writer past the front": {ends.End{Log: 9, High: 9, Stable: 9}, ends.End{Log: 12, High: 11, Stable: 11}, 3, false, false},
 	} {
-		grown, markers, unreplicated := compareEnds(ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.before}},
-			ends.Cluster{Of: map[partkey.Key]*ends.End{k: &c.after}})
+		grown, markers, unreplicated := compareEnds(ends.Snapshot{Of: map[partkey.Key]*ends.End{k: &c.before}},
+			ends.Snapshot{Of: map[partkey.Key]*ends.End{k: &c.after}})
 		require.Equal(t, []any{c.grown, c.markers, c.unreplicated}, []any{grown[k], markers, len(unreplicated) > 0}, name)
 	}
 }

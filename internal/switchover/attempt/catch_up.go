@@ -25,8 +25,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// minEndsWatch is the least time between two readings of the source's log ends, which a switch compares to detect producers that bypass the
-// fronts. The failover runs in the meantime.
+// minEndsWatch is the least time between two readings of the source's log ends. A switch compares the readings to detect producers that
+// bypass the fronts. The failover runs between the readings.
 const minEndsWatch = 50 * time.Millisecond
 
 // failoverResult describes the data on the cluster that a switch moves the clients to: the topics that have failed over, what may be
@@ -34,15 +34,16 @@ const minEndsWatch = 50 * time.Millisecond
 type failoverResult struct {
 	Topics []string `json:"topics,omitempty"` // the topics whose records the cluster has taken over
 	Data   string   `json:"data,omitempty"`
-	// Facts is the text of Data without the assurance that nothing is missing. A second Lockstep of an earlier release doesn't send this
-	// field.
+	// Facts is the text of Data without the assurance that nothing is missing. If a second Lockstep sends this result and runs an earlier
+	// release, Facts is empty.
 	Facts    string                    `json:"facts,omitempty"`
 	Writers  []switchover.DirectWrites `json:"writers,omitempty"`
 	Warnings []string                  `json:"warnings,omitempty"`
-	// Commands are the commands that the texts above mention. A second Lockstep of an earlier release doesn't send this field.
+	// Commands are the `lockstep` commands that the texts above mention. If a second Lockstep sends this result and runs an earlier
+	// release, Commands is empty.
 	Commands problem.Commands `json:"commands,omitempty"`
-	// Instance is the id of the instance that has the [switchFailover] in memory. No other instance can conclude that failover. A second
-	// Lockstep of an earlier release doesn't send this field.
+	// Instance is the id of the instance that has the [switchFailover] in memory. No other instance can conclude that failover. If a second
+	// Lockstep sends this result and runs an earlier release, Instance is empty.
 	Instance string `json:"instance,omitempty"`
 
 	raise        int32 // what the fronts must add to the leader epochs; see epoch.Switch
@@ -64,7 +65,7 @@ type switchFailover struct {
 	skipped skippedPartitions
 
 	endsReader *endsReader
-	finalEnds  ends.Cluster  // the source's log ends, once they no longer change
+	finalEnds  ends.Snapshot // the source's log ends, once they no longer change
 	destTopics *ask.Snapshot // the destination's topics, or nil if they could not be listed
 	commands   []ledger.Command
 	// commandTopicIDs has, for each partition with a failover command, the id that the destination's topic had when the command was given.
@@ -76,7 +77,8 @@ type switchFailover struct {
 	// if there are no such commands.
 	catchUpNote  *completenote.SourceEnds
 	ownerReports completenote.Reports
-	// complete holds the partitions that fail over after the clients have moved, as those partitions were before the move.
+	// complete holds the partitions that have caught up, and so fail over only after the clients have moved. Each element is a snapshot
+	// from before the move.
 	complete []*ledger.Partition
 	// idle holds the topics that had caught up before the clients had to wait. These topics also fail over after the clients have moved,
 	// and appear in no other field.
@@ -87,17 +89,17 @@ type switchFailover struct {
 	sourceDeleted   map[string]bool // see [switchLeader.topicsDeletedOnSource]
 	// oldest says whether each copy has the source's oldest records, according to the mirror's last comparison before the state FENCED.
 	oldest        map[partkey.Key]completeness.Oldest
-	recheckedEnds ends.Cluster // the source's log ends, read again just before the clients move
+	recheckedEnds ends.Snapshot // the source's log ends, read again just before the clients move
 	// moving holds, by topic, the partitions that move, as they were just before the clients moved.
 	moving    map[string][]*ledger.Partition
 	found     completeness.Result
-	concluded bool // found was computed after the clients moved
+	concluded bool // concluded is true if the field found was computed after the clients had moved.
 	// writableAfter is the time from the clients' move until the last partition outside the idle topics accepted writes.
 	writableAfter time.Duration
 }
 
-// completeCopy has the mirror copy up to the source's log ends and no further, and checks the result. The partitions accept no writes until
-// the switch is POINTED.
+// completeCopy makes the mirror copy up to the source's log ends and no further, and checks the result. The partitions accept no writes
+// until the switch is POINTED.
 func (s *switchLeader) completeCopy(
 	ctx context.Context,
 	m *switchover.Mirror,
@@ -154,13 +156,13 @@ func (a *failoverResult) failUnlessForced(force bool, cause problem.Text) error 
 
 // setFinalEnds stores a reading of the source's log ends in a.finalEnds. It leaves out the idle topics, and the topics that the source
 // mirrors from this cluster.
-func (a *switchFailover) setFinalEnds(ctx context.Context, e ends.Cluster) error {
+func (a *switchFailover) setFinalEnds(ctx context.Context, e ends.Snapshot) error {
 	maps.DeleteFunc(a.idle, func(name string, _ *idleTopic) bool {
 		return !ends.SameTopic(a.endsReader.preFence.ends.Topics, e.Topics, name)
 	})
 	a.finalEnds = a.withoutIdle(e)
-	echoes, err := a.findMirroredBack(ctx, e.Topics)
-	maps.DeleteFunc(a.finalEnds.Of, func(k partkey.Key, _ *ends.End) bool { return echoes[k.Topic] })
+	mirroredBack, err := a.findMirroredBack(ctx, e.Topics)
+	maps.DeleteFunc(a.finalEnds.Of, func(k partkey.Key, _ *ends.End) bool { return mirroredBack[k.Topic] })
 	return err
 }
 
@@ -219,7 +221,7 @@ func (a *switchFailover) awaitFinalEnds(ctx context.Context) error {
 // compareEnds compares two readings of the log ends. grown has the number of new offsets in each partition that has grown. markers is true
 // if each of those partitions had an open transaction. unreplicated lists the partitions whose high watermark has not reached the earlier
 // log end.
-func compareEnds(before, after ends.Cluster) (grown map[partkey.Key]int64, markers bool, unreplicated []string) {
+func compareEnds(before, after ends.Snapshot) (grown map[partkey.Key]int64, markers bool, unreplicated []string) {
 	grown = map[partkey.Key]int64{}
 	markers = true
 	for k, now := range after.Of {
@@ -268,8 +270,8 @@ func (a *switchFailover) catchUp(ctx context.Context) error {
 	})
 }
 
-// reachedEnd reports whether a partition is known to be copied up to the source's high watermark. This test is needed because a partition
-// with a clean failover acknowledges its command only when the failover has ended. The result only decides when the step "catch up" ends,
+// reachedEnd reports whether a partition is known to be copied up to the source's high watermark. The step "catch up" needs this test,
+// because a partition may acknowledge its failover command only when the failover has ended. The result only decides when that step ends,
 // because the next step waits for the failover anyway.
 func (a *switchFailover) reachedEnd(p *ledger.Partition) bool {
 	end := a.finalEnds.Of[keyOf(p)]
@@ -281,11 +283,11 @@ func (a *switchFailover) reachedEnd(p *ledger.Partition) bool {
 
 // putFailoverCommands stores a failover command for each partition that needs one and has no command from this attempt yet.
 //
-// Each command carries the sequence number (Seq) of the switch state in which it was given. An operator's failover has the number 0.
-// Partitions with numbers up to a.st.Keep may hold records that the source lacks, so only an operator may fail them back.
+// Each command carries the sequence number (Seq) of the switch state in which it was given. An operator's failover has the sequence number
+// 0. If that number is at most a.st.Keep, the partition may hold records that the source lacks, so only an operator may fail it back.
 func (a *switchFailover) putFailoverCommands(ctx context.Context, now time.Time, prepared bool) error {
 	before := len(a.commands)
-	// The mirror tries to fetch once even from a source that is declared lost, because every record that the source still returns is saved.
+	// The mirror tries to fetch once even from a source that is declared lost. Any record that the source still returns is then not lost.
 	catchUp := ledger.AllSupportMoves(a.s.View.Instances(), now)
 	for _, p := range a.busyPartitions() {
 		if _, given := a.commandTopicIDs[keyOf(p)]; given {
@@ -335,23 +337,23 @@ func (a *switchFailover) awaitFailover(ctx context.Context) error {
 	return err
 }
 
-// awaitPartitions waits until each partition that has a failover command is complete or satisfies done. It also waits until other, which
-// returns a further partition to wait for, returns nil. The argument obeyed of done is true if the partition's state in the ledger
-// acknowledges the failover command.
+// awaitPartitions waits until each partition with a failover command is complete or satisfies done. The argument obeyed of done is true if
+// the partition's state in the ledger acknowledges the command. nextAwaited returns a further partition to wait for, and awaitPartitions
+// also waits until nextAwaited returns nil.
 func (a *switchFailover) awaitPartitions(
 	ctx context.Context,
 	what string,
-	other func() *ledger.Partition,
+	nextAwaited func() *ledger.Partition,
 	done func(p *ledger.Partition, obeyed bool) bool,
 ) error {
 	view := a.s.View
 	passed := 0
-	anew := false
+	recreated := false
 	var left []ledger.Command
 	var silent *ledger.Partition
 	view.Until(ctx, func() bool {
 		a.readOwnerReports()
-		silent = other() // this call may append to a.commands
+		silent = nextAwaited() // this call may append to a.commands
 		for left = a.commands[passed:]; len(left) > 0; left, passed = left[1:], passed+1 {
 			switch p := view.Partition(left[0].Topic, left[0].Partition); {
 			case !a.waitsFor(p):
@@ -359,7 +361,7 @@ func (a *switchFailover) awaitPartitions(
 				return false // The partition's state in the ledger can't be read or trusted, so its progress is unknown.
 			case !a.commandTopicIDs[keyOf(p)].IsZero() && a.commandTopicIDs[keyOf(p)] != p.Record.TopicID:
 				// The destination's topic has been created again. The failover command applied only to the earlier topic.
-				anew = true
+				recreated = true
 				return true
 			case !a.isComplete(p) && !done(p, p.Record.CommandSeq >= left[0].Seq):
 				return false // The partition is neither complete nor done, so keep waiting.
@@ -373,7 +375,7 @@ func (a *switchFailover) awaitPartitions(
 		return a.s.stalledError(a.m.Mirror, keyOf(silent), what)
 	case len(left) == 0:
 		return nil
-	case anew:
+	case recreated:
 		return fmt.Errorf("the copy of topic %s has begun anew meanwhile: switch again when it has caught up", left[0].Topic)
 	}
 	return a.s.stalledError(a.m.Mirror, partkey.Of(left[0].Topic, left[0].Partition), what)
@@ -495,8 +497,8 @@ func (a *switchFailover) failedOverOrComplete() []*ledger.Partition {
 	return all
 }
 
-// checkConfigs checks whether the failover has copied the source's latest configs and ACLs. Then it waits until the config overrides that
-// mirroring needed are removed from each topic whose partitions are all STOPPED. That removal began with the failover.
+// checkConfigs checks whether the failover has copied the source's latest configs and ACLs. Mirroring overrides some topic configs, and the
+// failover has begun to remove these overrides. checkConfigs waits for that removal in each topic whose partitions are all STOPPED.
 func (a *switchFailover) checkConfigs(ctx context.Context) error {
 	parts := a.failedOver()
 	if !a.st.Lost {

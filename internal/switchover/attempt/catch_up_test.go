@@ -33,7 +33,7 @@ func TestW34ANoteWithoutItsCheckpointProvesNothing(t *testing.T) {
 		Command: &ledger.Command{Seq: 1, Desired: epoch.StateStopped, By: ledger.PreparedOrigin(2, false)},
 	}
 	a := &switchFailover{
-		finalEnds:    ends.Cluster{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
+		finalEnds:    ends.Snapshot{Of: map[partkey.Key]*ends.End{keyOf(p): {Log: 7}}},
 		ownerReports: completenote.Reports{{LedgerPartitions: []int32{p.LedgerPartition}}},
 	}
 	a.st.Seq = 2

@@ -21,8 +21,8 @@ import (
 // checkLimit is the time limit of a whole check before a switch.
 const checkLimit = 15 * time.Second
 
-// switchPlan is the result of the checks before a switch, together with the switch states that were checked and the chosen way of reaching
-// the other cluster. A switch starts from this plan.
+// switchPlan is the result of the checks before a switch, from which the switch starts. It also holds the switch states that were checked,
+// and the chosen way of reaching the other cluster.
 type switchPlan struct {
 	m      *switchover.Mirror
 	st     ledger.Switch // the state that was checked
@@ -53,8 +53,8 @@ func (s *switchLeader) check(ctx context.Context, r request) (*switchover.Check,
 	rejectLongPause(p.check)
 	s.storeSkippingGroups(ctx, p)
 
-	// `lockstep status` shows whether a switch without options would work. So the result is cached only if the check ran to its end, had no
-	// options, and was for a switch to the cluster that the clients are not using.
+	// Cache the result for `lockstep status`, which shows whether a switch without options would work. So the check must have run to its
+	// end, without options, and for a switch to the cluster that the clients are not using.
 	withoutOptions := !r.Lost && !r.DiscardLocal && r.MaxPause == switchover.DefaultMaxPause
 	if ctx.Err() == nil && withoutOptions && r.To == s.clusterWithoutClients(p.st) {
 		s.mu.Lock()
@@ -108,11 +108,11 @@ func (s *switchLeader) makePlan(ctx context.Context, r request, m *switchover.Mi
 
 // runClusterGates runs the gates that send requests to the clusters.
 func (s *switchLeader) runClusterGates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
-	looking, stop := context.WithCancel(ctx)
+	searching, stop := context.WithCancel(ctx)
 	defer stop()
 	var writers []switchover.Gate
 	var wg sync.WaitGroup
-	wg.Go(func() { writers = s.writersGate(looking, r, p.m, p.st) })
+	wg.Go(func() { writers = s.writersGate(searching, r, p.m, p.st) })
 	gates := append(s.Gates(r.Move, p.m), p.other.gates(ctx, r, p)...)
 	if switchover.Obstacle(gates, true) != nil { // a cluster may be unreachable, and one gate is enough to report that
 		stop()
@@ -217,8 +217,8 @@ func (s *switchLeader) stateGate(r request) switchover.Gate {
 		return switchover.RefuseEvenForced(name, "this instance can't read the ledger of "+s.clusterPhrase(r.To.Other()),
 			problem.Say("if that cluster is lost, run %s", lost))
 	case (!here.Settled() && !s.IsForeign(here)) || !there.Settled():
-		// One of the ledgers shows a switch under way. This case excludes a switch that a separate installation leads (Foreign). For such a
-		// switch, other.stateObstacle refuses below, with a message that says where to run the command.
+		// One of the ledgers shows a switch under way. A switch that a separate installation leads (IsForeign) is left to
+		// other.stateObstacle below, whose refusal says where to run the command.
 		return switchover.RefuseEvenForced(name, fmt.Sprintf("attempt %d is under way", max(here.Attempt, there.Attempt)),
 			"wait for its end, which its --max-pause bounds")
 	}

@@ -30,8 +30,8 @@ type clusterSteps interface {
 	conclude(context.Context, *attempt) // runs after the clients have moved
 }
 
-// otherCluster represents the cluster whose ledger doesn't decide a switch. The interface hides how the switch reaches that cluster's
-// Lockstep: in this process ([otherSite]), over HTTP ([peer]), or not at all because there is none ([readOnlySource]).
+// otherCluster represents the cluster whose ledger doesn't decide a switch. The interface hides how the switch reaches the Lockstep that
+// serves that cluster: in this process ([otherSite]), or over HTTP ([peer]). A [readOnlySource] has no such Lockstep.
 type otherCluster interface {
 	clusterSteps
 	// send sends a request to the Lockstep that serves this cluster's ledger. resendDecision sends a switch's final state again, in case
@@ -39,7 +39,7 @@ type otherCluster interface {
 	send(context.Context, *switchover.Mirror, followRequest) (followResponse, error)
 	resendDecision(ctx context.Context, mirror string, st ledger.Switch)
 	// stateObstacle returns a gate that explains why the ledgers' states don't allow a planned switch, or nil. If the states allow the
-	// switch, gates then checks the clusters.
+	// switch, the method gates then checks the clusters.
 	stateObstacle(mirror string) *switchover.Gate
 	gates(context.Context, request, *switchPlan) []switchover.Gate
 	// lostGate checks the operator's declaration, with --lost, that this cluster is lost. needsLostSwitch reports whether a mirror or a
@@ -48,9 +48,9 @@ type otherCluster interface {
 	needsLostSwitch(mirror string) bool
 	// arm sets the attempt's first state.
 	arm(context.Context, *attempt, *switchPlan) error
-	// sourceTxnBook returns the ledger entries about the transactional ids on the cluster that the clients leave, and the side under which
-	// the entries list that cluster.
-	sourceTxnBook(*attempt) (txnnote.Store, epoch.Side)
+	// sourceTxnStore returns the ledger entries about the transactional ids on the cluster that the clients leave. The second result says
+	// whether those entries call that cluster the source or the destination.
+	sourceTxnStore(*attempt) (txnnote.Store, epoch.Side)
 	// epochRaise returns the least that the fronts must add to the leader epochs after the clients have moved (W11).
 	epochRaise(context.Context, *attempt) int32
 	// afterSwitchText returns the report's text about what happens next to the cluster that the clients have left.
@@ -114,7 +114,8 @@ func (followerSteps) enterHeld(ctx context.Context, a *attempt, taken []string) 
 	return err
 }
 
-// concludeTries limits the requests that are sent to reach one particular instance of a second Lockstep through its load balancer.
+// concludeTries limits how many requests a switch sends to reach one particular instance of a second Lockstep. Several tries may be needed,
+// because a load balancer chooses the instance.
 const concludeTries = 40
 
 func (followerSteps) conclude(ctx context.Context, a *attempt) {

@@ -36,25 +36,25 @@ type followRequest struct {
 	// Touched lists the topics that clients have written to since the state ARMED. It may be sent with ClientsIncoming in the state FENCED,
 	// if every instance of both clusters has tracked the writes.
 	Touched *ledger.Touched `json:"touched,omitempty"`
-	// Instance is the id of the follower's instance that must conclude the failover. Any other instance responds at once. The field may be
-	// sent with ClientsIncoming after the clients have moved.
+	// Instance is the id of the follower's instance that has run the failover, and so must produce its final result. Any other instance
+	// responds at once. The field may be sent with ClientsIncoming after the clients have moved.
 	Instance string `json:"instance,omitempty"`
 	// nextState returns the state that the follower must store next, and whether that state is new. The caller of handleFollow sets this
 	// field.
 	nextState func(own epoch.Switch) (epoch.Switch, bool)
 }
 
-// followResponse is the response to a [followRequest], from the Lockstep that serves the cluster that doesn't lead a switch. It has that
-// cluster's switch state, and the results of the requested checks or failover.
+// followResponse is the response to a [followRequest]. It comes from the follower, which is the Lockstep for the cluster whose ledger
+// doesn't decide the switch. It has that cluster's switch state, and the results of the requested checks or failover.
 type followResponse struct {
-	Cluster  string            `json:"cluster,omitempty"` // the id of the follower's destination cluster
-	State    epoch.Switch      `json:"state"`
-	Gates    []switchover.Gate `json:"gates,omitempty"`
-	Failover failoverResult    `json:"arrived"`
-	Steps    []switchover.Step `json:"steps,omitempty"`
-	Watched  *trackedWrites    `json:"watched,omitempty"`
-	Error    string            `json:"error,omitempty"`
-	Commands problem.Commands  `json:"commands,omitempty"` // the commands that Error mentions
+	Cluster       string            `json:"cluster,omitempty"` // the id of the follower's destination cluster
+	State         epoch.Switch      `json:"state"`
+	Gates         []switchover.Gate `json:"gates,omitempty"`
+	Failover      failoverResult    `json:"arrived"`
+	Steps         []switchover.Step `json:"steps,omitempty"`
+	TrackedWrites *trackedWrites    `json:"watched,omitempty"`
+	Error         string            `json:"error,omitempty"`
+	Commands      problem.Commands  `json:"commands,omitempty"` // the commands that Error mentions
 }
 
 func (a *followResponse) failure() problem.Text {
@@ -150,7 +150,7 @@ func (s *switchLeader) followState(ctx context.Context, m *switchover.Mirror, o 
 	s.While(ctx, m.Mirror, func(now ledger.Switch) bool { return now.Seq == st.Seq }, func(ctx context.Context) {
 		err = s.awaitAcks(ctx, m.Mirror, st)
 		if err != nil || !o.ClientsIncoming || st.Side != epoch.SideSource {
-			a.Watched = s.readTrackedWrites(m.Mirror, st)
+			a.TrackedWrites = s.readTrackedWrites(m.Mirror, st)
 			return
 		}
 

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// peer is the HTTP client for a second Lockstep that runs in front of the source and mirrors back into it. A switch uses peer to send its
-// states to that Lockstep. Only the older form of the configuration has a peer.
+// peer is the HTTP client for a second Lockstep, which runs in front of the source and mirrors back into the source. A switch uses peer to
+// send its states to that Lockstep. Only the older form of the configuration has a peer.
 type peer struct {
 	singleLedger
 	*switchover.Peer
@@ -77,8 +77,9 @@ func (o *peer) gates(ctx context.Context, r request, p *switchPlan) []switchover
 	return append(o.s.mirrorGates(ctx, p.m), theirs...)
 }
 
-// peerGates queries whether the peer would follow the switch, and returns the result with the peer's own gates. If the peer can't follow
-// because both clusters accept writes, and the request has --discard-local, peerGates removes the peer from the plan.
+// peerGates queries whether the peer would follow the switch, and returns the result with the peer's own gates. The peer can't follow a
+// switch back while both clusters accept writes. In that case, if the request has --discard-local, peerGates removes the peer from the
+// plan.
 func (o *peer) peerGates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	s, back := o.s, r.To != o.s.Cluster
 	no := func(text, remedy string) []switchover.Gate {

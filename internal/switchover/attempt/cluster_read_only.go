@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// singleLedger is the behaviour that [readOnlySource] and [peer] share. In both kinds of installation, the destination's ledger decides
-// every switch, including a switch back to the source.
+// singleLedger implements the steps of a switch for an installation in which the destination's ledger decides every switch, including a
+// switch back to the source. [readOnlySource] and [peer] embed it.
 type singleLedger struct {
 	followerSteps
 	s *switchLeader
@@ -26,7 +26,7 @@ type singleLedger struct {
 type readOnlySource struct{ singleLedger }
 
 func (readOnlySource) send(context.Context, *switchover.Mirror, followRequest) (followResponse, error) {
-	return followResponse{Watched: &trackedWrites{}}, nil
+	return followResponse{TrackedWrites: &trackedWrites{}}, nil
 }
 
 func (readOnlySource) conclude(context.Context, *attempt)           {}
@@ -35,7 +35,7 @@ func (o singleLedger) needsLostSwitch(mirror string) bool {
 	return o.s.State(mirror).State() != "POINTED"
 }
 
-func (o singleLedger) sourceTxnBook(a *attempt) (txnnote.Store, epoch.Side) {
+func (o singleLedger) sourceTxnStore(a *attempt) (txnnote.Store, epoch.Side) {
 	return o.s.TxnNotes(a.m.Mirror), a.st.Side
 }
 
@@ -82,16 +82,17 @@ func (o readOnlySource) gates(ctx context.Context, r request, p *switchPlan) []s
 	return o.switchBackGates(ctx, p, func() []switchover.Gate { return o.s.unmirroredBackGates(ctx, r, p.m) })
 }
 
-// switchBackGates returns the gates that way returns for a switch back, plus the gates that apply both with and without a peer. Calling way
-// may remove the peer from the plan.
-func (o singleLedger) switchBackGates(ctx context.Context, p *switchPlan, way func() []switchover.Gate) []switchover.Gate {
+// switchBackGates returns the gates for a switch back to the source. It calls specificGates for the gates that depend on whether a second
+// Lockstep (the peer) runs in front of the source. Then it adds the gates that always apply. specificGates may remove the peer from the
+// plan.
+func (o singleLedger) switchBackGates(ctx context.Context, p *switchPlan, specificGates func() []switchover.Gate) []switchover.Gate {
 	if slices.ContainsFunc(o.s.Partitions(p.m.Mirror), o.s.detached) {
 		return []switchover.Gate{
 			switchover.RefuseEvenForced(switchBackGate, "a detach has taken topics out of the mirror",
 				"mirror this cluster into the other one as a new move"),
 		}
 	}
-	gates := way()
+	gates := specificGates()
 	if switchover.Obstacle(gates, true) != nil {
 		return gates
 	}
@@ -130,8 +131,9 @@ func (s *switchLeader) unmirroredBackGates(ctx context.Context, r request, m *sw
 	return append(gates, s.changesGate(ctx, m))
 }
 
-// resendDecision sends a switch's final state until the peer has stored it, because the peer's cluster accepts no writes until then. If no
-// peer is configured, resendDecision keeps trying, because a reload of the configuration may add the peer again.
+// resendDecision sends a switch's final state to the peer, the second Lockstep in front of the source. It retries until the peer has stored
+// the state, because the source accepts no writes until then. It keeps trying even if no peer is configured, because a reload of the
+// configuration may add the peer again.
 func (o singleLedger) resendDecision(ctx context.Context, mirror string, st ledger.Switch) {
 	for first := true; ; first = false {
 		m, err := o.s.Mirror(mirror)

@@ -56,7 +56,7 @@ func (o otherSite) needsLostSwitch(mirror string) bool { return o.s.HasOwnState(
 func (o otherSite) stateObstacle(mirror string) *switchover.Gate {
 	if !o.s.States(mirror).Agreed(o.other.Cluster) {
 		g := switchover.RefuseEvenForced("state", string(sites.Undecided), problem.Say("look at %s, then run it again", problem.Run("status")))
-		g.Transient = true // this will clear soon, because any instance copies the final state into the other ledger
+		g.Transient = true // The obstacle will clear soon, because any instance copies a switch's final state into the other ledger.
 		return &g
 	}
 	if old := slices.Concat(o.s.singleClusterInstances(), o.other.singleClusterInstances()); len(old) > 0 {
@@ -130,7 +130,7 @@ func (o otherSite) arm(ctx context.Context, a *attempt, p *switchPlan) error {
 	case !a.req.triggeredByWave && !a.req.claim.moves:
 		// This switch with --lost moves no client. An instance that misses the switch sends its clients to this cluster anyway, so the
 		// warnings about a failover don't apply.
-		a.stayedNote = s.fronts.NoMoveNote(s.Cluster, next.Claim, p.st.Claim)
+		a.noMoveNote = s.fronts.NoMoveNote(s.Cluster, next.Claim, p.st.Claim)
 	}
 	return nil
 }
@@ -140,8 +140,8 @@ func (s *switchLeader) mayHaveLeft(p *switchPlan) bool {
 	return p.st.Step == epoch.SwitchHeld || p.states.MayHaveClients(s.Cluster.Other())
 }
 
-// prepareImmediateReturn prepares for clients that may have moved to the lost cluster, although this ledger still shows them on this
-// cluster. In that case, a switch with --lost stores its final state at once, and has no state FENCED in which to do this work. was is the
+// prepareImmediateReturn prepares this cluster for clients that return from the lost cluster, although this ledger doesn't show that they
+// ever left. In that case, a switch with --lost stores its final state at once, so there is no state FENCED in which to prepare. was is the
 // state before the switch.
 func (a *attempt) prepareImmediateReturn(ctx context.Context, was ledger.Switch) error {
 	a.report.Data = "The clients may have been on the source. " + missingAfterText(was.At)
@@ -156,21 +156,23 @@ func (a *attempt) prepareImmediateReturn(ctx context.Context, was ledger.Switch)
 	return err
 }
 
-// raiseAfterLoss returns what the fronts must add to the leader epochs for clients that come from a lost cluster to partitions that have
-// not been mirroring it. The failover to the lost cluster had added m.BumpStep to the epochs that the clients saw. Leader elections since
-// then have added far less, so twice that step is enough.
+// raiseAfterLoss returns what the fronts must add to the leader epochs, when clients come from a lost cluster to partitions that have not
+// been mirroring it. The earlier failover to the lost cluster added m.BumpStep to the epochs that the clients saw. Leader elections since
+// then have added far less, so twice m.BumpStep is enough.
 func raiseAfterLoss(m *switchover.Mirror, states sites.States) int32 {
 	return max(states[sites.First].Raise, states[sites.Second].Raise) + 2*m.BumpStep
 }
 
-// unmirroredReturn is the result of checking whether a switch with --lost returns clients to partitions that have not been mirroring the
-// lost cluster. If so, the switch's report warns of those topics, and can't put a limit on the loss.
+// unmirroredReturn says whether a switch with --lost returns clients to partitions that have not been mirroring the lost cluster. It also
+// holds the warnings about those partitions' topics. The switch's report needs it, because the report can't put a limit on the loss in such
+// topics.
 type unmirroredReturn struct {
 	found    bool
 	warnings []string
 }
 
-// epochRaise looks for partitions that have not been mirroring the lost cluster, because their clients need raised leader epochs.
+// epochRaise returns the least that the fronts must add to the leader epochs. It looks for partitions that have not been mirroring the lost
+// cluster, because the clients of such partitions need raised epochs.
 func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 	a.unmirrored.warnings, a.unmirrored.found = a.s.storeReturnEnds(ctx, a.m, a.st.Seq, a.req.Lost && a.returning)
 	if !a.unmirrored.found {
@@ -179,76 +181,76 @@ func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 	return max(a.req.claim.raise, raiseAfterLoss(a.m, a.s.States(a.m.Mirror)))
 }
 
-// storeReturnEnds handles clients that return from a lost source to topics that have not been mirroring that source. Their consumers may
-// have read to higher offsets on the source, and would skip new records on this cluster. So storeReturnEnds stores those topics' log ends
-// in the ledger, for the fronts.
+// storeReturnEnds handles clients that return from a lost source to topics that have not been mirroring that source. The consumers may have
+// read to higher offsets on the source, and would skip new records on this cluster. So storeReturnEnds stores those topics' log ends in the
+// ledger, for the fronts. The result behind is true if there may be such topics.
 //
-// seq is the sequence number of the switch state in which the other topics were failed over. If newStateAfterLoss is false, storeReturnEnds
-// only removes the log ends that an earlier return has stored. The result behind is true if there may be such topics.
+// seq is the sequence number of the switch state in which the other topics were failed over. If fromLost is false, storeReturnEnds only
+// removes the log ends that an earlier return has stored.
 func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror, seq int64, fromLost bool) (warnings []string, behind bool) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	var here ends.Cluster
+	var here ends.Snapshot
 	var unread error
 	if fromLost {
 		here, unread = ends.Read(ctx, m.Destination, s.MovedTopics(m))
 	}
-	noted := returnnote.Ends{}
+	logEnds := returnnote.Ends{}
 	for k := range here.Of {
 		// A topic is listed if any of its partitions has not mirrored the source. The next loop fills in the log ends.
 		p := s.View.Partition(k.Topic, k.Partition)
 		switch {
 		case p == nil || p.Record == nil || !p.Record.Begun():
-			noted[k.Topic] = nil // Nothing is known to have been mirrored into the partition.
+			logEnds[k.Topic] = nil // Nothing is known to have been mirrored into the partition.
 		case p.Mark() != seq:
 			// This switch has not failed the partition over: the partition's command has a different switch sequence number.
-			noted[k.Topic] = nil
+			logEnds[k.Topic] = nil
 		case p.Stopped() && p.Record.Left == nil:
 			// The partition failed over before it was aligned with the source's log, so it is not known where its copy ends (Left).
-			noted[k.Topic] = nil
+			logEnds[k.Topic] = nil
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(here.Of), partkey.Compare) {
-		if of, ok := noted[k.Topic]; ok {
-			noted[k.Topic] = append(of, here.Of[k].Log)
+		if of, ok := logEnds[k.Topic]; ok {
+			logEnds[k.Topic] = append(of, here.Of[k].Log)
 		}
 	}
-	if len(noted) > 0 {
+	if len(logEnds) > 0 {
 		warnings = append(warnings,
-			"topic "+switchover.FirstFew(slices.Sorted(maps.Keys(noted)))+
+			"topic "+switchover.FirstFew(slices.Sorted(maps.Keys(logEnds)))+
 				" has not followed the source, so all that clients wrote to it there is missing: restart its consumers")
 	}
-	if err := returnnote.Put(ctx, s.View, s.Writer, m.Mirror, noted); err != nil {
+	if err := returnnote.Put(ctx, s.View, s.Writer, m.Mirror, logEnds); err != nil {
 		// only warn, because no error may keep the clients on a lost source
 		warnings = append(warnings, "consumers that have read further on the source may skip records here: "+err.Error())
 	}
-	return warnings, len(noted) > 0 || unread != nil
+	return warnings, len(logEnds) > 0 || unread != nil
 }
 
 // hadClients reports whether the mirror's clients have been on this cluster before, or may have been.
 func (s *switchLeader) hadClients(mirror string) bool {
-	stay, err := s.TxnNotes(mirror).Snapshot(epoch.SideDestination)
+	snapshot, err := s.TxnNotes(mirror).Snapshot(epoch.SideDestination)
 	switch {
 	case s.Cluster == sites.First:
 		return true // This cluster is the first in the configuration, on which all clients begin.
-	case stay != nil || err != nil:
+	case snapshot != nil || err != nil:
 		// An earlier switch to this cluster has left its entry about transactional ids in the ledger. An entry that can't be read is
 		// assumed to exist.
 		return true
 	}
 
-	// A wave's clients may have been here before the wave was defined, when they still belonged to its mirror, s.Whole.
+	// A wave's clients may have been on this cluster before the wave was defined, when they still belonged to the whole mirror, s.Whole.
 	return mirror != s.Whole && s.hadClients(s.Whole)
 }
 
-func (o otherSite) sourceTxnBook(a *attempt) (txnnote.Store, epoch.Side) {
+func (o otherSite) sourceTxnStore(a *attempt) (txnnote.Store, epoch.Side) {
 	return txnnote.FindSnapshot(o.other.TxnNotes(a.m.Mirror), o.s.TxnNotes(a.m.Mirror))
 }
 
 // sharedClaim holds the values that a mirror and all its waves must have in common when the operator switches them with --lost, such as the
 // switch's sequence number.
 type sharedClaim struct {
-	seq int64 // the zero-loss journal identifies a failover by this sequence number
+	seq int64 // seq is the switch's sequence number, by which zero_loss identifies a failover in its journal.
 	// raise is what the fronts add to the leader epochs for clients that return to the first cluster. On the second cluster, those clients
 	// may have read copies of topics whose writers had stayed on the first cluster (W11).
 	raise int32
@@ -270,11 +272,11 @@ func (s *switchLeader) computeSharedClaim(m *switchover.Mirror) (j sharedClaim) 
 	return j
 }
 
-func (a *attempt) storeStayedNote(ctx context.Context) {
-	if a.stayedNote != nil {
+func (a *attempt) storeNoMoveNote(ctx context.Context) {
+	if a.noMoveNote != nil {
 		ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 		defer cancel()
-		_ = a.s.Writer.PutNotes(ctx, a.stayedNote) // if this fails, the status only shows unnecessary warnings
+		_ = a.s.Writer.PutNotes(ctx, a.noMoveNote) // if this fails, the status only shows unnecessary warnings
 	}
 }
 
@@ -283,7 +285,7 @@ func (o otherSite) afterSwitchText(a *attempt) problem.Text {
 	case !a.req.Lost:
 		return problem.Say("The source follows the destination now; %s says when it has caught up.",
 			o.s.checkCommand(a.m.Mirror, a.req.To.Other()))
-	case a.stayedNote != nil:
+	case a.noMoveNote != nil:
 		return problem.Say("They were there already, so nobody has moved. "+
 			"With zero_loss, this has lifted the hold until the source has caught up. %s does only that, and can last through maintenance.",
 			problem.Run("lift"))

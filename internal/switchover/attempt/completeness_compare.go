@@ -24,13 +24,14 @@ import (
 // clients. The first comparison can still make the switch give up. Clients wait during that comparison, so it reads few log ends. The
 // second comparison reads all log ends, and only the second can confirm that nothing is missing.
 
-// sourceReading holds the topics and log ends that a planned switch has read from the source, in order to compare them with the copies and
+// sourceReading holds the topics and log ends that a planned switch has read from the source. The switch compares them with the copies to
 // find missing records.
 type sourceReading struct {
-	all          *ask.Snapshot
-	freshList    bool // all was read for this comparison, and not reused from the previous one
-	unlisted     unlistedTopics
-	topics       []completeness.Topic // the topics in all; a topic that moves has no partitions filled in yet
+	all       *ask.Snapshot
+	freshList bool // freshList is true if the field all was read for this comparison, and not reused from the previous comparison.
+	unlisted  unlistedTopics
+	// topics describes the topics in the field all. A topic that moves has no partitions filled in yet.
+	topics       []completeness.Topic
 	mirroredBack map[string]bool
 	end          func(partkey.Key) (offset int64, known bool)
 	oldest       func(partkey.Key) completeness.Oldest
@@ -55,7 +56,7 @@ const maxRecheckedEnds = 1000
 // recheckEnds reads the source's log ends again. If there are more than maxRecheckedEnds partitions, it omits the partitions that were idle
 // and have caught up. The mirror was still fetching those partitions after the first reading, so it would have copied any record that
 // bypassed the fronts.
-func (a *switchFailover) recheckEnds(ctx context.Context) (ends.Cluster, error) {
+func (a *switchFailover) recheckEnds(ctx context.Context) (ends.Snapshot, error) {
 	r := ends.Reader{Client: a.m.Source, Wanted: a.s.MovedTopics(a.m), Without: a.skipped.has}
 	if !a.failsOverLater() {
 		return r.Read(ctx)
@@ -302,13 +303,14 @@ func (a *switchFailover) endsAfterDecision(ctx context.Context) map[partkey.Key]
 	}
 	for began, pauses := time.Now(), backoff.New(switchover.QuickPause, switchover.RetryPause); len(keys) > 0; {
 		listed := leaders.Offsets(ctx, logread.LogEnd, keys)
-		if echoed, err := a.s.Copier().EchoedUpTo(ctx, a.m.Mirror, time.Now()); err == nil {
+		if mirroredBack, err := a.s.Copier().EchoedUpTo(ctx, a.m.Mirror, time.Now()); err == nil {
 			keys = slices.DeleteFunc(keys, func(k partkey.Key) (settled bool) {
 				resp := listed.Of(k.Topic, k.Partition)
-				switch _, ownEnd := echoed(k.Topic, k.Partition); {
+				switch _, ownEnd := mirroredBack(k.Topic, k.Partition); {
 				case ownEnd >= 0:
 					offsets[k] = ownEnd
-					if a.endAtFence(k) != nil { // the end stored at a truncation doesn't include trailing transaction markers
+					if a.endAtFence(k) != nil {
+						// The log end that was stored at the truncation doesn't include trailing transaction markers.
 						offsets[k] = max(ownEnd, a.endAtFence(k).Log)
 					}
 				case resp.Err == nil:

@@ -28,9 +28,9 @@ func (s *switchLeader) mirrorGates(ctx context.Context, m *switchover.Mirror) []
 	c.CheckOtherTopics = func(ctx context.Context, all kadm.TopicDetails) completeness.Result {
 		topics := s.classifyTopics(m, all)
 		s.readMoved(ctx, m, all, topics)
-		hidden := s.unlistedForCheck(ctx, m, all)
-		topics = append(deferTopics(topics, completeness.Moves), s.classifyUnlisted(m, hidden, all)...)
-		return completeness.Judge(completeness.Evidence{Listed: true, MayHideTopics: !hidden.exhaustive, Topics: topics})
+		unlisted := s.unlistedForCheck(ctx, m, all)
+		topics = append(deferTopics(topics, completeness.Moves), s.classifyUnlisted(m, unlisted, all)...)
+		return completeness.Judge(completeness.Evidence{Listed: true, MayHideTopics: !unlisted.exhaustive, Topics: topics})
 	}
 	var comparing sync.WaitGroup
 	defer comparing.Wait()
@@ -40,10 +40,11 @@ func (s *switchLeader) mirrorGates(ctx context.Context, m *switchover.Mirror) []
 	return m.Gates(ctx, c)
 }
 
-// deferTopics changes the class of each topic from place to completeness.MovesLater, so that a different step checks those topics.
-func deferTopics(topics []completeness.Topic, place completeness.Disposition) []completeness.Topic {
+// deferTopics sets the Disposition to completeness.MovesLater in each topic whose Disposition equals from. A different step then checks
+// those topics.
+func deferTopics(topics []completeness.Topic, from completeness.Disposition) []completeness.Topic {
 	for i := range topics {
-		if topics[i].Disposition == place {
+		if topics[i].Disposition == from {
 			topics[i].Disposition = completeness.MovesLater
 		}
 	}
@@ -55,7 +56,7 @@ func deferTopics(topics []completeness.Topic, place completeness.Disposition) []
 func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetails) []completeness.Topic {
 	moves := s.MovedTopics(m)
 	siblings := s.Siblings(m.Mirror)
-	place := func(t kadm.TopicDetail) completeness.Disposition {
+	classify := func(t kadm.TopicDetail) completeness.Disposition {
 		switch {
 		case ledger.IsDrillTopic(t.Topic):
 			return completeness.Unwanted
@@ -77,7 +78,7 @@ func (s *switchLeader) classifyTopics(m *switchover.Mirror, all kadm.TopicDetail
 	}
 	topics := make([]completeness.Topic, 0, len(all))
 	for name, t := range all {
-		topics = append(topics, completeness.Topic{Name: name, Disposition: place(t)})
+		topics = append(topics, completeness.Topic{Name: name, Disposition: classify(t)})
 	}
 	return topics
 }
@@ -119,7 +120,7 @@ func (s *switchLeader) readMoved(ctx context.Context, m *switchover.Mirror, all 
 	}
 	doubtful := func() []string {
 		return completeness.Judge(completeness.Evidence{Topics: moved}).Topics(completeness.Unread,
-			completeness.MovedThenWritten, completeness.Stranded)
+			completeness.MovedThenWritten, completeness.MovedUncopied)
 	}
 	_ = s.findCopies(ctx, m, all, moved, time.Time{})                           // topics that remain in doubt are checked again below
 	starts, ends, _ := ask.Bounds(ctx, m.Source, logread.LogEnd, doubtful()...) // each partition has its own error
@@ -148,8 +149,8 @@ func eachPartition(topics []completeness.Topic, f func(topic string, n int32, p 
 	}
 }
 
-// findCopies sets how much of each partition this cluster has, according to both clusters' ledgers. It returns an error if the source's
-// ledger can't be read.
+// findCopies stores in topics how much of each partition this cluster has, according to both clusters' ledgers. It returns an error if the
+// source's ledger can't be read.
 func (s *switchLeader) findCopies(
 	ctx context.Context,
 	m *switchover.Mirror,
@@ -157,7 +158,7 @@ func (s *switchLeader) findCopies(
 	topics []completeness.Topic,
 	since time.Time,
 ) error {
-	echoed, err := s.Copier().EchoedUpTo(ctx, m.Mirror, since)
+	mirroredBack, err := s.Copier().EchoedUpTo(ctx, m.Mirror, since)
 	eachPartition(topics, func(topic string, n int32, p *completeness.Partition) {
 		if here := s.View.Partition(topic, n); here != nil && here.Record != nil && isCopyOf(here.Record, all[topic]) {
 			p.Copy = completeness.Copy{Exists: true, End: s.firstMissingOffset(here)}
@@ -165,7 +166,7 @@ func (s *switchLeader) findCopies(
 		if err != nil {
 			return
 		}
-		if end, _ := echoed(topic, n); end > 0 {
+		if end, _ := mirroredBack(topic, n); end > 0 {
 			p.IsReverseCopy = end == math.MaxInt64
 			p.Copy = completeness.Copy{Exists: true, End: max(p.Copy.End, end)}
 		}

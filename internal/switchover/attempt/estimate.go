@@ -18,13 +18,15 @@ import (
 // benchmarks' switches of 15 to 50,000 partitions. TestThePauseHoldsOnlyWhatItMust counts the work that they represent.
 const (
 	basePause = 300 * time.Millisecond
-	// The switch needs one transaction for each ledger partition that stores the state of a partition that is not idle.
+	// transactionPause is the time for one transaction in the ledger. The switch needs one transaction for each partition of the ledger
+	// topic, unless that partition stores only the states of idle partitions.
 	transactionPause = 10 * time.Millisecond
 	partitionPause   = 80 * time.Microsecond
-	// idlePause replaces partitionPause in an idle topic, which is a topic whose checkpoints in the ledger are all older than idleAfter.
+	// idlePause replaces partitionPause for the partitions of an idle topic. The estimate treats a topic as idle if the mirror has stored
+	// no progress for it in the ledger within idleAfter.
 	idlePause = 5 * time.Microsecond
 	idleAfter = time.Minute
-	// failoverPause is added for each partition while an instance runs an earlier release, because all partitions then fail over while the
+	// failoverPause is added for each partition if any instance runs an earlier release, because all partitions then fail over while the
 	// clients wait.
 	failoverPause = 900 * time.Microsecond
 	offsetPause   = 10 * time.Microsecond

@@ -46,10 +46,11 @@ func (s *switchLeader) runUpkeep(ctx context.Context, mirror string, inherited i
 				wg.Go(func() { s.prepareForReturn(ctx, mirror) })
 			}
 			if came {
-				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) }) // this only makes [ledger.View.CopyComplete] true sooner
+				// This call only makes [ledger.View.CopyComplete] true sooner, so its error is ignored.
+				wg.Go(func() { _, _ = s.View.Sync(ctx, time.Now()) })
 			}
 			if came && st.Instance == s.ID && !st.Lost {
-				// this only avoids a warning, so the error is ignored
+				// Removing the moved groups' members from the source only avoids a warning, so the error is ignored.
 				wg.Go(func() { _ = s.DismissMovedMembers(ctx, mirror, epoch.SideSource) })
 			}
 			if st.Side == epoch.SideSource && s.Cluster == sites.First {
@@ -82,8 +83,8 @@ func (s *switchLeader) giveUpWhenOverdue(ctx context.Context, mirror string, st 
 	}
 }
 
-// keepMirroring gives a failback command to each partition that a switch has failed over, although the clients are now on the source. It
-// keeps checking until ctx ends, because a failover command from a switch that was given up may reach the ledger late.
+// keepMirroring runs while the clients are on the source. It gives a failback command to each partition that a switch has left failed over.
+// It keeps checking until ctx ends, because the failover command of an abandoned switch may reach the ledger late.
 func (s *switchLeader) keepMirroring(ctx context.Context, mirror string, st ledger.Switch) {
 	pace := failbackPacer{began: time.Now()}
 	for pauses := backoff.New(switchover.QuickPause, switchover.RequestTimeout); ctx.Err() == nil; {
@@ -196,7 +197,7 @@ func failoverCommand(p *ledger.Partition, switchSeq int64, now time.Time) ledger
 // the brokers down for the clients that have just moved.
 type failbackPacer struct {
 	began time.Time
-	given int // how much of the allowance from firstFailbacks and minFailbackRate is used
+	given int // given is how many failbacks have been counted against the allowance from firstFailbacks and minFailbackRate.
 }
 
 const (

@@ -31,7 +31,7 @@ func keyOf(p *ledger.Partition) partkey.Key { return partkey.Of(p.Topic, p.Parti
 type endsReader struct {
 	ends.Reader
 	skipped skippedPartitions
-	once    ctxsync.Once[ends.Cluster]
+	once    ctxsync.Once[ends.Snapshot]
 
 	preFence *preFenceEnds      // the earlier reading to reuse; nil if all ends must be read
 	stale    []partkey.Key      // the partitions whose ends may have changed since preFence
@@ -63,7 +63,8 @@ func (f *endsReader) reusePreFence(v *preFenceEnds, t *ledger.Touched, view *led
 	}
 }
 
-// countUnlisted returns the number of topics that clients have written to, but that are neither in f.preFence nor in the later topic list.
+// countUnlisted counts the topics that clients have written to, but that the cluster has not listed. Such a topic appears neither in the
+// reading from before the state FENCED (f.preFence) nor in the topic list later.
 func (f *endsReader) countUnlisted(later *ask.Snapshot, view *ledger.View) int {
 	if len(f.unlisted) == 0 {
 		return 0
@@ -73,7 +74,7 @@ func (f *endsReader) countUnlisted(later *ask.Snapshot, view *ledger.View) int {
 }
 
 // read reads the log ends that may have changed since f.preFence, or all log ends if f.preFence is nil.
-func (f *endsReader) read(ctx context.Context) (ends.Cluster, error) {
+func (f *endsReader) read(ctx context.Context) (ends.Snapshot, error) {
 	if f.preFence == nil {
 		return f.Read(ctx)
 	}
@@ -104,15 +105,15 @@ func caughtUp(p *ledger.Partition, end int64) bool {
 
 // get returns log ends that were read after the markers of all ended transactions had been written. The caller may delete partitions from
 // the result.
-func (f *endsReader) get(ctx context.Context) (ends.Cluster, error) {
-	e, err := f.once.Get(ctx, func() (ends.Cluster, error) {
+func (f *endsReader) get(ctx context.Context) (ends.Snapshot, error) {
+	e, err := f.once.Get(ctx, func() (ends.Snapshot, error) {
 		var marking sync.WaitGroup
 		var unmarked error
 		var waited bool
 		marking.Go(func() { waited, unmarked = awaitMarkers(ctx, f.Client) })
 		if f.preFence != nil {
-			// Hardly any transaction has begun since the earlier reading, and a log with a missing marker shows as unstable. So read
-			// without waiting for the markers first.
+			// Read without waiting for the markers first. Hardly any transaction has begun since the earlier reading. And if a marker is
+			// missing, the log's last stable offset shows that.
 			e, err := f.read(ctx)
 			marking.Wait()
 			if err == nil && waited && unmarked == nil {

@@ -20,8 +20,8 @@ type bypassWatch struct {
 	seq int64
 }
 
-// Each search for producers that bypass the fronts makes every instance write a ledger note. So the periodic checks search only once per
-// bypassCheckEvery, or once per bypassCheckPerWave times the number of waves if that is longer.
+// Each search for producers that bypass the fronts makes every instance write a ledger note. So the periodic checks search only once in an
+// interval. The interval is bypassCheckEvery, or bypassCheckPerWave for each wave if that is longer.
 const (
 	bypassCheckEvery   = time.Minute
 	bypassCheckPerWave = 15 * time.Second

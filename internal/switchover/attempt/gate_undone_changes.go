@@ -17,9 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// changesGate warns of the changed configs and log start offsets that would be lost by a switch back to a source that doesn't mirror this
-// cluster. They would be lost because Lockstep changes no topic on a source. undoneGates warns of the topics and partitions that only one
-// cluster has.
+// changesGate is a gate for a switch back to a source that doesn't mirror this cluster. It warns of topic configs and log start offsets
+// that were changed on this cluster. These changes would be lost, because Lockstep changes no topic on a source. undoneGates warns of the
+// topics and partitions that only one cluster has.
 func (s *switchLeader) changesGate(ctx context.Context, m *switchover.Mirror) switchover.Gate {
 	const name = "changed settings"
 	here, errHere := readTopicSettings(ctx, m.Destination, s.MovedTopics(m))

@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover"
 )
 
-// With two sites, a planned switch creates the groups' seats before it copies the state ARMED into the ledger that the fronts follow. So no
-// client has to wait while the seats are created. During that time, the switch can be cancelled or given up as usual.
+// With two sites, a planned switch first creates the groups' seats. Only then does it copy the state ARMED into the ledger that the fronts
+// follow. So no client has to wait while the seats are created. During that time, the switch can be cancelled or given up as usual.
 
 const (
 	// seatLimit is the time limit for creating the seats. seatRounds limits the number of rounds, each of which adds the groups that have
@@ -35,7 +35,7 @@ const (
 func (a *attempt) storeEvictionNote(ctx context.Context) error {
 	mirror := a.m.Mirror
 	switch {
-	case a.req.Lost && a.stayedNote == nil:
+	case a.req.Lost && a.noMoveNote == nil:
 		return a.s.Writer.PutNotes(ctx, seatnote.FailoverNote.New(mirror, seatnote.Failover{At: time.Now().UTC()}))
 	case !a.req.Lost && seatnote.FailoverNote.Find(a.s.View, mirror) != nil:
 		return a.s.Writer.PutNotes(ctx, seatnote.FailoverNote.Tombstone(mirror))
@@ -60,7 +60,8 @@ func (a *attempt) createSeats(ctx context.Context) error {
 		return nil
 	}
 	for began, rounds, done := time.Now(), 1, false; ; {
-		// When the fronts later acknowledge FENCED, they report only what has changed since their report for the last ARMED state.
+		// Collect the fronts' lists of group members for every ARMED state, including the last. When the fronts later acknowledge FENCED,
+		// they report only what has changed since that last list.
 		if err := a.collectFrontMembers(ctx); err != nil || done {
 			return err
 		}
@@ -72,9 +73,9 @@ func (a *attempt) createSeats(ctx context.Context) error {
 		if known := err == nil; !known || !groups.AnySeatable(moves) { // describeGroups tries again in the state FENCED
 			return nil
 		}
-		var fresh, unheard bool
+		var fresh, unseen bool
 		if err := a.stayArmed(ctx, func(ctx context.Context) (err error) {
-			fresh, unheard, err = a.seats.Prepare(ctx, groups, moves, began.Add(seatLimit))
+			fresh, unseen, err = a.seats.Prepare(ctx, groups, moves, began.Add(seatLimit))
 			return err
 		}); err != nil {
 			return fmt.Errorf("the groups can't be built on the destination: %w", err)
@@ -82,7 +83,7 @@ func (a *attempt) createSeats(ctx context.Context) error {
 		switch {
 		case fresh && rounds < seatRounds:
 			rounds++
-		case unheard && time.Since(began) < heartbeatLimit:
+		case unseen && time.Since(began) < heartbeatLimit:
 			backoff.Sleep(ctx, switchover.RetryPause)
 		default: // clients are not waiting yet, so refusing the switch now doesn't affect them
 			if _, err := a.checkEvictions(ctx, groups, moves); err != nil {
@@ -126,8 +127,8 @@ func (a *attempt) stayArmed(ctx context.Context, f func(context.Context) error) 
 	return err
 }
 
-// collectFrontMembers waits until each front has responded to the attempt's current state. A front responds in the ledger, with the group
-// members whose requests it has forwarded. The seats are created from those lists.
+// collectFrontMembers waits until each front has responded to the attempt's current state. A front responds by storing in the ledger the
+// group members whose requests it has forwarded. The seats are created from those lists.
 func (a *attempt) collectFrontMembers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, switchover.ArmTimeout)
 	defer cancel()
@@ -192,7 +193,7 @@ func (a *attempt) finishSeats(ctx context.Context, groups *seating.GroupSnapshot
 // checkEvictions returns warnings about the groups that have no seats. It fails if such a group may skip records, unless the switch is
 // forced.
 func (a *attempt) checkEvictions(ctx context.Context, groups *seating.GroupSnapshot, moves func(string) bool) (warnings []string, _ error) {
-	evicted, unheard, err := a.seats.Evictions(ctx, groups, moves)
+	evicted, unseen, err := a.seats.Evictions(ctx, groups, moves)
 	if err != nil && !a.req.Force {
 		return nil, fmt.Errorf("it is not known whether consumers would skip records: %w", err)
 	}
@@ -202,8 +203,8 @@ func (a *attempt) checkEvictions(ctx context.Context, groups *seating.GroupSnaps
 			return nil, fmt.Errorf("%s: %s", p.Cause, p.Remedy)
 		}
 	}
-	if len(unheard) > 0 {
-		warnings = append(warnings, "no front has heard a member of "+seats.FormatGroups(unheard)+
+	if len(unseen) > 0 {
+		warnings = append(warnings, "no front has heard a member of "+seats.FormatGroups(unseen)+
 			": members that use the brokers' own address stay on the source, and any others "+seats.Skips.String())
 	}
 	return warnings, nil

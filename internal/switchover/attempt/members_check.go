@@ -19,7 +19,7 @@ import (
 
 const (
 	consumersGate = "consumers"
-	// maxSkippingGroups is the largest number of groups in the ledger note that lists the groups that may skip records.
+	// maxSkippingGroups limits how many groups are listed in the ledger as groups that may skip records.
 	maxSkippingGroups = 1000
 	sweepEvery        = time.Minute
 )
@@ -120,7 +120,7 @@ func (s *switchLeader) sweepSeats(ctx context.Context) {
 	}
 }
 
-// keepTimeouts stores in the ledger the long timeouts with which members join their groups through this instance. It repeats this
+// keepTimeouts stores in the ledger the long timeouts that group members use when they join through this instance. It repeats this
 // periodically even if no timeout has changed, because another instance may have overwritten or removed a ledger note.
 func (s *switchLeader) keepTimeouts(ctx context.Context) {
 	var version int64

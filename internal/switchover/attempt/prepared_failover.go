@@ -57,8 +57,8 @@ func preparable(p *ledger.Partition) bool {
 	return p.Flows() && p.Log.Open() != nil && p.Desired() == epoch.StateMirroring
 }
 
-// preparedFor reports whether a partition has a pending failover command that was stored in advance for the FENCED state with the sequence
-// number seq.
+// preparedFor reports whether a partition has a pending failover command that a switch has stored in advance. seq is the sequence number of
+// that switch's state FENCED.
 func preparedFor(p *ledger.Partition, seq int64) bool {
 	return p.Prepared() && p.Mark() == seq && p.Pending()
 }
@@ -69,14 +69,15 @@ func (a *switchFailover) trackPrepared(p *ledger.Partition) {
 	a.commandTopicIDs[keyOf(p)] = p.Record.TopicID
 }
 
-// activatePrepared begins to track the failover commands that were stored in advance, and stores the ledger note that lets the mirroring
-// instances act on them. It returns the timestamp that all failover commands of the attempt share.
+// activatePrepared begins to track the failover commands that were stored in advance. It also stores the ledger note that lets the
+// mirroring instances carry those commands out. It returns the timestamp that all failover commands of the attempt share.
 func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ error) {
 	at = time.Now()
 	d := &completenote.SourceEnds{Seq: a.st.Seq, At: at.UTC()}
 	served := ledger.AllSupportPrepared(a.s.View.Instances(), at)
 	if a.st.Lost {
-		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 { // waves wait for each other's failovers, so these can't be postponed
+		if !served || len(a.s.Siblings(a.m.Mirror)) > 0 {
+			// Waves wait for each other's failovers. So with waves, no failover can be postponed until the clients have moved.
 			return at, nil
 		}
 		return at, a.storeCatchUpNote(ctx, d)
@@ -97,8 +98,8 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 		}
 		switch early := p.Record.State == epoch.StateStopping || p.Record.State == epoch.StateStopped; {
 		case p.Command == nil || !p.Command.By.Prepared || p.Mark() != a.st.Seq:
-			// The partition has no failover command that was stored in advance for this attempt, so [switchFailover.putFailoverCommands]
-			// handles it.
+			// This attempt has stored no failover command in advance for the partition, so [switchFailover.putFailoverCommands] handles the
+			// partition.
 		case early || !served:
 			// An earlier release doesn't support commands that are stored in advance, and fails the partition over at once. The copy may
 			// then end before the source's log does.
@@ -128,7 +129,7 @@ func (a *switchFailover) activatePrepared(ctx context.Context) (at time.Time, _ 
 // The source's log must be stable. The destination must still have the partition, under the leader that acknowledged the copied records.
 // Otherwise the clients could move to a copy that lacks records, because the mirror may notice a deletion or an election only seconds
 // later.
-func mayFailOverLater(p *ledger.Partition, there ends.Cluster, here *ask.Snapshot) bool {
+func mayFailOverLater(p *ledger.Partition, there ends.Snapshot, here *ask.Snapshot) bool {
 	end := there.Of[keyOf(p)]
 	id := ledger.ID(there.Topics.Topics[p.Topic].ID)
 	switch {
@@ -170,8 +171,8 @@ func (a *switchFailover) readOwnerReports() {
 }
 
 // isComplete reports whether a partition is completely copied, and so may fail over after the clients have moved. A report in
-// a.ownerReports is not enough, because it may come from an instance that no longer mirrors the partition. So the partition's position in
-// the ledger is checked too, which only the instance that mirrors it now can store (W34).
+// a.ownerReports is not enough, because its sender may no longer mirror the partition. So isComplete also checks the partition's position
+// in the ledger. Only the instance that now mirrors the partition can store that position (W34).
 func (a *switchFailover) isComplete(p *ledger.Partition) bool {
 	if !preparedFor(p, a.st.Seq) || !a.ownerReports.IsComplete(p) {
 		return false
@@ -211,9 +212,9 @@ func (s *switchLeader) awaitPending(ctx context.Context, parts []*ledger.Partiti
 // failovers, and of a last comparison with the source, to the result.
 func (a *switchFailover) conclude(ctx context.Context) {
 	var last sourceReading
-	var looking sync.WaitGroup
+	var reading sync.WaitGroup
 	if !a.st.Lost {
-		looking.Go(func() { last = a.readAfterDecision(ctx) })
+		reading.Go(func() { last = a.readAfterDecision(ctx) })
 	}
 
 	// The busy partitions fail over first, and then the partitions of the idle topics.
@@ -229,7 +230,7 @@ func (a *switchFailover) conclude(ctx context.Context) {
 	} else { // the failovers make no progress, so don't wait a second time
 		due = a.s.stillPending(slices.Concat(due, idle))
 	}
-	looking.Wait()
+	reading.Wait()
 	if len(due) > 0 {
 		a.writableAfter = 0
 		a.Warnings = append(a.Warnings, a.Commands.Sprintf("%s take no writes yet, such as %v: %s shows why",

@@ -24,16 +24,16 @@ import (
 // txnHandover is the result of moving the transactional ids to the other cluster during a switch. It holds the aborted transactions and the
 // warnings for the report, and identifies the ledger entries to delete after the switch.
 type txnHandover struct {
-	aborted  []string // the transactions that were still open, and are reported as aborted
-	warnings []string
-	ending   *txnnote.Snapshot // the ledger entry about the transactional ids on the cluster that the clients leave
-	book     txnnote.Store     // the ledger entries that include ending
+	aborted     []string // the transactions that were still open, and are reported as aborted
+	warnings    []string
+	oldSnapshot *txnnote.Snapshot // oldSnapshot is the ledger entry about the transactional ids on the cluster that the clients leave.
+	store       txnnote.Store     // store reads and writes the ledger entries about transactional ids, including oldSnapshot.
 	// adopted lists the transactional ids for which Lockstep had obtained a producer id on the cluster that the clients leave.
 	adopted []string
 }
 
 // handOverTxns stores in the ledger what the fronts need to let transactional producers continue after the switch (W5). It fails if a
-// transaction is open and the operator has not allowed it to be aborted. final may be nil if the source is lost.
+// transaction is open and the operator has not allowed it to be aborted. The parameter final may be nil if the source is lost.
 func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHandover, err error) {
 	var there kadm.DescribedTransactions
 	sourceLists := false
@@ -64,16 +64,16 @@ func (a *attempt) handOverTxns(ctx context.Context, final *endsReader) (h txnHan
 	if err != nil && !a.req.Lost {
 		return h, fmt.Errorf("the cluster that clients go to did not describe its transactional ids: %w", err)
 	}
-	stay := &txnnote.Snapshot{Attempt: a.st.Attempt, At: time.Now().UTC()}
+	snapshot := &txnnote.Snapshot{Attempt: a.st.Attempt, At: time.Now().UTC()}
 	if targetLists {
-		stay.IDs = a.txnIDEntries(ctx, &h, final, here, there, !sourceLists)
-		stay.RemoteUnknown = !sourceLists
+		snapshot.IDs = a.txnIDEntries(ctx, &h, final, here, there, !sourceLists)
+		snapshot.RemoteUnknown = !sourceLists
 	} else if err != nil { // a cluster that has just started may still be loading its transactional ids
-		stay.RemoteUnknown = true
-		stay.IDs = a.txnIDEntries(ctx, &h, final, nil, nil, true)
-		stay.SetLocalUnknown()
+		snapshot.RemoteUnknown = true
+		snapshot.IDs = a.txnIDEntries(ctx, &h, final, nil, nil, true)
+		snapshot.SetLocalUnknown()
 	}
-	dropped, err := a.s.TxnNotes(a.m.Mirror).PutSnapshot(ctx, a.to.side, stay)
+	dropped, err := a.s.TxnNotes(a.m.Mirror).PutSnapshot(ctx, a.to.side, snapshot)
 	if dropped > 0 {
 		h.warnings = append(h.warnings,
 			"the ledger has no room for the "+plural.Of(dropped, "transactional id")+
@@ -99,9 +99,9 @@ func txnHolder(all kadm.DescribedTransactions, id string) *producers.Holder {
 	}
 }
 
-// txnIDEntries returns, for each transactional id, what the fronts need to let its producer continue after the switch. here has the ids on
-// the cluster that the clients move to. there has the ids on the cluster that the clients leave. lost is true if the ids on the cluster
-// that they leave can't be listed.
+// txnIDEntries returns, for each transactional id, what the fronts need to let its producer continue after the switch. The parameter here
+// has the ids on the cluster that the clients move to, and the parameter there has the ids on the cluster that they leave. lost is true if
+// the ids for there could not be listed.
 func (a *attempt) txnIDEntries(
 	ctx context.Context,
 	h *txnHandover,
@@ -109,15 +109,15 @@ func (a *attempt) txnIDEntries(
 	here, there kadm.DescribedTransactions,
 	lost bool,
 ) map[string]txnnote.IDState {
-	book, side := a.other.sourceTxnBook(a)
-	ending, unknown := book.Snapshot(side)
+	store, side := a.other.sourceTxnStore(a)
+	oldSnapshot, unknown := store.Snapshot(side)
 	var inits map[string]txnnote.ProducerInits
 	if lost && a.to.side == epoch.SideDestination {
-		ending = a.s.TxnNotes(a.m.Mirror).LatestSnapshot(ending)
+		oldSnapshot = a.s.TxnNotes(a.m.Mirror).LatestSnapshot(oldSnapshot)
 		inits = a.s.TxnNotes(wavenote.MirrorOf(a.s.View, a.m.Mirror)).ProducerInits()
 	}
-	h.book = book
-	h.ending = cmp.Or(ending, &txnnote.Snapshot{})
+	h.store = store
+	h.oldSnapshot = cmp.Or(oldSnapshot, &txnnote.Snapshot{})
 	var written map[txnnote.Identity]txnnote.Sequences
 	if len(there) > 0 && unknown == nil {
 		written, unknown = a.readSequences(ctx, final)
@@ -127,25 +127,25 @@ func (a *attempt) txnIDEntries(
 			fmt.Sprintf("each transactional producer gets an error, because its sequences can't be read: %v", unknown))
 	}
 	ids := slices.Concat(slices.Collect(maps.Keys(here)), slices.Collect(maps.Keys(there)),
-		slices.Collect(maps.Keys(h.ending.IDs)), slices.Collect(maps.Keys(inits)))
+		slices.Collect(maps.Keys(h.oldSnapshot.IDs)), slices.Collect(maps.Keys(inits)))
 	ids = slices.DeleteFunc(ids, func(id string) bool { return a.unmovedTxnIDs[id] })
 	slices.Sort(ids)
 	out := map[string]txnnote.IDState{}
 	recentlyUsed := a.recentlyInitialised()
 	for _, id := range slices.Compact(ids) {
-		l := txnnote.OldClusterState{Holder: txnHolder(there, id), Lost: lost, Before: h.ending.IDs[id]}
+		l := txnnote.OldClusterState{Holder: txnHolder(there, id), Lost: lost, Before: h.oldSnapshot.IDs[id]}
 		var err error
-		l.Adoption, err = book.Adoption(h.ending, id)
+		l.Adoption, err = store.Adoption(h.oldSnapshot, id)
 		if l.Adoption != nil {
 			h.adopted = append(h.adopted, id)
 			if l.Before.AfterAdoption(*l.Adoption).Partial {
-				l.First, err = book.FirstSequences(h.ending, id)
+				l.First, err = store.FirstSequences(h.oldSnapshot, id)
 			}
 		}
 		if l.Holder != nil {
 			l.Written = written[txnnote.IdentityOf(l.Holder)]
 		}
-		l.ApplyInits(inits[id], h.ending.At)
+		l.ApplyInits(inits[id], h.oldSnapshot.At)
 		p := l.NewState(txnHolder(here, id))
 		if err != nil {
 			h.warnings = append(h.warnings, fmt.Sprintf("the producer of transactional id %s gets an error: %v", problem.Quoted(id), err))
@@ -157,8 +157,8 @@ func (a *attempt) txnIDEntries(
 
 		// An id that matches no case below has expired on both clusters. It is omitted, so that the ledger doesn't grow for ever.
 		//
-		// p has three versions of the producer id and epoch, each of which may be nil. Here is the version on the cluster that the clients
-		// move to, There is the newest version on any cluster, and Client is the version that the producer uses.
+		// p has three versions of the producer id and epoch, each of which may be nil. p.Local is the version on the cluster that the
+		// clients move to. p.Newest is the newest version on any cluster. p.Client is the version that the producer uses.
 		switch {
 		case p.Local != nil:
 			out[id] = p // The cluster that the clients move to has the transactional id.
@@ -198,7 +198,7 @@ func (h txnHandover) addTo(got *failoverResult) {
 // After the switch, these notes only take up space.
 func (a *attempt) forgetAdoptions(ctx context.Context) {
 	if h := a.handover; len(h.adopted) > 0 {
-		if err := h.book.DeleteAdoptions(ctx, h.ending, h.adopted); err != nil {
+		if err := h.store.DeleteAdoptions(ctx, h.oldSnapshot, h.adopted); err != nil {
 			a.s.Logger.Warn("outdated notes about transactional producers stay in the ledger", "mirror", a.m.Mirror, "err", err)
 		}
 	}

@@ -66,9 +66,9 @@ func (a *attempt) awaitTransactions(ctx context.Context) error {
 	}
 }
 
-// openTransactions returns descriptions of the open transactions that a switch would break. It first looks at listed, which comes from the
-// coordinators. If listed has no such transaction, or if all is set, it also reads the partitions' last stable offsets. These offsets
-// reveal open transactions that no coordinator lists.
+// openTransactions returns descriptions of the open transactions that a switch would break. It first searches listed, the coordinators'
+// list of transactions. If that list has no such transaction, or if the parameter all is true, it also reads the partitions' last stable
+// offsets. These offsets reveal open transactions that no coordinator lists.
 func (a *attempt) openTransactions(
 	ctx context.Context,
 	listed kadm.DescribedTransactions,
@@ -118,8 +118,8 @@ func (a *attempt) openTransactions(
 	return names, err
 }
 
-// describeTransactions describes the clients' transactional ids that are in one of the given states, or all ids if no state is given.
-// supported is false for brokers before Kafka 3.0, and after an error.
+// describeTransactions describes the clients' transactional ids that are in one of the given states, or all ids if no state is given. The
+// result supported is false for brokers before Kafka 3.0, and after an error.
 func describeTransactions(ctx context.Context, cl *kgo.Client, states ...string) (all kadm.DescribedTransactions, supported bool, err error) {
 	versions, err := ask.Versions().RequestWith(ctx, cl)
 	isListTransactions := func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == kmsg.ListTransactions.Int16() }

@@ -19,7 +19,7 @@ import (
 // prefetchedProducers holds the DescribeProducers results for all partitions, read before a switch begins. The switch reuses the result for
 // each partition that has not grown since, so that clients wait for fewer requests.
 type prefetchedProducers struct {
-	ends      ends.Cluster // the log ends, read before the producers
+	ends      ends.Snapshot // the log ends, read before the producers
 	producers kadm.DescribedProducersTopics
 }
 
@@ -45,7 +45,7 @@ func (a *attempt) prefetchProducers(ctx context.Context) *prefetchedProducers {
 
 // isCurrent reports whether the producers that x lists for a partition are still correct. If so, the partition's leader need not be queried
 // again while clients wait. now is a later reading of the log ends. x may be nil.
-func (x *prefetchedProducers) isCurrent(k partkey.Key, now ends.Cluster) bool {
+func (x *prefetchedProducers) isCurrent(k partkey.Key, now ends.Snapshot) bool {
 	if x == nil {
 		return false
 	}
@@ -90,11 +90,12 @@ func (a *attempt) readSequences(ctx context.Context, final *endsReader) (map[txn
 	return out, err
 }
 
-// describeProducers sends DescribeProducers for the partitions in of that wanted selects. It retries while leaders are being elected.
+// describeProducers sends DescribeProducers for each partition in the reading of, if wanted returns true for the partition. It retries
+// while leaders are being elected.
 func describeProducers(
 	ctx context.Context,
 	cl *kgo.Client,
-	of ends.Cluster,
+	of ends.Snapshot,
 	wanted func(partkey.Key) bool,
 ) (kadm.DescribedProducersTopics, error) {
 	var topics kadm.TopicsSet

@@ -74,7 +74,7 @@ func (s *switchLeader) report(mirror string) (*switchover.Report, error) {
 // "switched" during that time.
 //
 // The instance that runs the switch waits for those partitions itself. failoversPending is needed if a different instance runs the switch,
-// or if that instance has died. Both stop waiting after failoverWait.
+// or if that instance has died. Like the running instance, failoversPending stops waiting after failoverWait: it then returns false.
 func (s *switchLeader) failoversPending(mirror string, st ledger.Switch) bool {
 	since := st.At
 	if me := s.View.Instance(s.ID); me != nil && me.Started.After(since) {
@@ -134,7 +134,7 @@ func (a *attempt) finish(ctx context.Context) {
 	if a.req.Lost {
 		a.awaitFrontsBriefly(ctx, st)
 		r.Silent = a.silent
-		if len(a.silent) > 0 && a.stayedNote == nil {
+		if len(a.silent) > 0 && a.noMoveNote == nil {
 			r.Warnings = append([]string{silentWarning(a.silent)}, r.Warnings...)
 		}
 	}

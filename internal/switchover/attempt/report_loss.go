@@ -23,34 +23,34 @@ const (
 	sinceClientsLeft = unknownLoss + " Go by the time at which the clients last left the destination."
 )
 
-// lossText describes what may be missing after a failover from a lost source. Unless listed is zero, no time up to which the text calls the
-// copy complete is later than listed.
+// lossText describes what may be missing after a failover from a lost source. listed is a time at which all the source's topics were known,
+// or zero. If listed is set, the text never calls the copy complete up to a later time.
 func lossText(parts []*ledger.Partition, listed time.Time) (text string) {
-	var heard []time.Time
-	var unheard []*ledger.Partition
+	var caughtUpAt []time.Time
+	var neverCaughtUp []*ledger.Partition
 	var missing int64
 	for _, p := range parts {
 		left := p.Record.Left
 		if left.Heard.IsZero() {
-			unheard = append(unheard, p)
+			neverCaughtUp = append(neverCaughtUp, p)
 		} else {
-			heard = append(heard, left.Heard)
+			caughtUpAt = append(caughtUpAt, left.Heard)
 		}
 		missing += max(left.SourceEnd-left.Offset, 0)
 	}
-	if len(heard) > 0 && !listed.IsZero() {
-		heard = append(heard, listed)
+	if len(caughtUpAt) > 0 && !listed.IsZero() {
+		caughtUpAt = append(caughtUpAt, listed)
 	}
 	switch {
 	case len(parts) == 0:
 		return unknownLoss
-	case len(unheard) == 0:
-		text = missingAfterText(slices.MinFunc(heard, time.Time.Compare))
-	case len(heard) == 0:
-		text = lastRecordsText(unheard)
+	case len(neverCaughtUp) == 0:
+		text = missingAfterText(slices.MinFunc(caughtUpAt, time.Time.Compare))
+	case len(caughtUpAt) == 0:
+		text = lastRecordsText(neverCaughtUp)
 	default:
-		text = lastRecordsText(unheard) + " The other partitions have all that the source acknowledged before " +
-			formatTime(slices.MinFunc(heard, time.Time.Compare)) + "."
+		text = lastRecordsText(neverCaughtUp) + " The other partitions have all that the source acknowledged before " +
+			formatTime(slices.MinFunc(caughtUpAt, time.Time.Compare)) + "."
 	}
 	if missing > 0 {
 		text += fmt.Sprintf(" Offsets that are known to be missing: %d.", missing)
@@ -128,8 +128,8 @@ func (a *switchFailover) topicsKnownAt() time.Time {
 }
 
 // uncopiedText returns sentences about the source's topics in which records of any age may be missing. Each sentence begins with a space.
-// stopped holds the partitions that have failed over.
-func (a *switchFailover) uncopiedText(stopped []*ledger.Partition) (text string) {
+// failedOver holds the partitions that have failed over.
+func (a *switchFailover) uncopiedText(failedOver []*ledger.Partition) (text string) {
 	var lacking verdict.Coverage
 	switch c := a.coverage; {
 	case c == nil:
@@ -140,7 +140,7 @@ func (a *switchFailover) uncopiedText(stopped []*ledger.Partition) (text string)
 		lacking.Names = slices.Clone(c.Names)
 	}
 	left := maps.Clone(a.commandTopicIDs)
-	for _, p := range stopped {
+	for _, p := range failedOver {
 		delete(left, keyOf(p))
 	}
 	topics := map[string]bool{}

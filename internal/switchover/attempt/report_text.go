@@ -19,8 +19,8 @@ import (
 
 const noTopic = "It has no topic of its own."
 
-// result returns what the failover has found so far. If a step has failed, result omits the findings of the comparison. Their texts assume
-// that the clients have moved, and the step's error already describes the most serious finding.
+// result returns what the failover has found so far. If a step has failed, result omits the findings from comparing the source with its
+// copy. The findings' texts assume that the clients have moved, and the step's error already describes the most serious finding.
 func (a *switchFailover) result(failed error) failoverResult {
 	got := a.failoverResult
 	got.Instance = a.s.ID
@@ -34,25 +34,25 @@ func (a *switchFailover) result(failed error) failoverResult {
 		}
 	}
 	got.Warnings = append(findingWarnings(a.found, &got.Commands), a.Warnings...)
-	stop := plural.Of(len(parts), "partition") + " failed over"
+	summary := plural.Of(len(parts), "partition") + " failed over"
 	assurance := ""
 	rest := a.groupsAndTxnsText(parts)
 	switch {
 	case len(a.m.Waves.Waves()) > 0 && len(parts)+len(a.skipped) == 0:
-		stop = noTopic
+		summary = noTopic
 	case len(got.Warnings) > 0:
-		stop += "; the warnings say what stays behind."
+		summary += "; the warnings say what stays behind."
 	case a.concluded && a.found.Complete():
-		stop = stop + " at the last record."
+		summary = summary + " at the last record."
 		assurance = " " + a.found.Assurance()
 	default:
-		stop += " at the last record."
+		summary += " at the last record."
 	}
 	if a.writableAfter > timing.FailoverWait {
 		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.writableAfter.Round(100*time.Millisecond))
 	}
-	got.Data = stop + assurance + rest
-	got.Facts = stop + rest
+	got.Data = summary + assurance + rest
+	got.Facts = summary + rest
 	return got
 }
 
@@ -107,7 +107,7 @@ func (a *switchFailover) groupsAndTxnsText(parts []*ledger.Partition) (text stri
 }
 
 // stalledError returns the error for a partition that a switch has waited for in vain. It must be called before the switch is given up.
-// Until then the backlog is final, because the fronts forward no writes. Afterwards the mirror starts again.
+// Until then the backlog doesn't grow, because the fronts forward no writes. Afterwards the mirror starts again.
 func (s *switchLeader) stalledError(mirror string, k partkey.Key, what string) error {
 	progress := s.Progress(mirror)
 	if behind, t := progress.Obstacle(k.String()); t != nil && t.Cause != "" {

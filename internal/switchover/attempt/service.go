@@ -31,10 +31,11 @@ type switchLeader struct {
 	*routing.Service
 	leaders *[2]*switchLeader
 	fronts  *front.Service
-	// otherCluster returns the cluster whose ledger doesn't lead the switch. If the mirror is nil, the result is never a [peer].
+	// otherCluster returns the cluster whose ledger doesn't decide the switch. If the argument is nil, the result is never a [peer].
 	otherCluster func(*switchover.Mirror) otherCluster
-	attempts     chan *attempt // passes new attempts to lead, which owns their goroutines
-	// counter counts the clients' records, through this cluster's ledger. It is nil if the records are not counted.
+	attempts     chan *attempt // attempts passes new attempts to the method lead, which runs each in a goroutine.
+	// counter uses this cluster's ledger to count the records that the instances have forwarded for clients. It is nil if the records are
+	// not counted.
 	counter *bypass.Counter
 
 	mu             sync.Mutex
@@ -45,7 +46,8 @@ type switchLeader struct {
 	// peerFailover is the newest switchFailover that this instance has run at the request of a second Lockstep. It is kept until that
 	// Lockstep has decided the switch.
 	peerFailover atomic.Pointer[switchFailover]
-	peerPreFence atomic.Pointer[preFenceEnds] // the log ends read in advance for the next peerFailover
+	// peerPreFence holds the log ends that were read before the state FENCED, for the next peerFailover.
+	peerPreFence atomic.Pointer[preFenceEnds]
 }
 
 // request is an operator's request for a switch or for a check, after the admin API's flags have been validated and translated.

@@ -47,10 +47,10 @@ func (s *switchLeader) periodicRequest(mirror string, st ledger.Switch) request 
 	return r
 }
 
-// Checks returns the newest cached check of each mirror that has a front, for the direction in which a switch is possible. half selects the
-// cluster whose ledger is used. Checks sends no request to a cluster.
-func (s *Service) Checks(half sites.Cluster) []switchover.Check {
-	l := s.leaders[half]
+// Checks returns the newest cached check of each mirror that has a front, for the direction in which a switch is possible. It uses the
+// ledger of the given cluster. Checks sends no request to a cluster.
+func (s *Service) Checks(cluster sites.Cluster) []switchover.Check {
+	l := s.leaders[cluster]
 	driven := s.Fronts.Driven()
 	out := []switchover.Check{}
 	for _, mirror := range l.View.SwitchedMirrors() {
@@ -121,9 +121,9 @@ func (s *Service) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// withSharedSource returns a mirror or a wave for a check that no switch follows. The result shares its measurement of progress with all
-// waves. It also uses the whole mirror's Kafka client for the source, so a wave's own client has connections only around the wave's switch.
-// While the whole mirror is being switched, its client is not shared.
+// withSharedSource returns the mirror or wave m, adapted for a check that no switch follows. The result shares its measurement of progress
+// with all waves. It also uses the whole mirror's Kafka client for the source. So a wave's own client has connections only around the time
+// of the wave's switch. While the whole mirror is being switched, its client is not shared.
 func (s *switchLeader) withSharedSource(m *switchover.Mirror) (*switchover.Mirror, error) {
 	if len(m.Waves.Waves()) == 0 {
 		return m, nil
@@ -142,7 +142,7 @@ func (s *switchLeader) withSharedSource(m *switchover.Mirror) (*switchover.Mirro
 }
 
 // A check sends a few dozen requests to the clusters. So with more than ten waves, each wave is checked less often. The interval is at most
-// checkEveryAtMost, at which the status still shows the result.
+// checkEveryAtMost, which is short enough for the status to keep showing the result.
 const (
 	checkEveryPerWave = checkEvery / 10
 	checkEveryAtMost  = 40 * time.Second

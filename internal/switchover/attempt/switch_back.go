@@ -20,11 +20,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// prepareFailback runs before the clients leave a mirror's destination. It gives the failed-over partitions the switch's sequence number,
-// so that mirroring into them resumes after the switch.
+// prepareFailback runs before the clients leave a mirror's destination. It stores failover commands with the switch's sequence number for
+// the failed-over partitions. Because of that number, the partitions fail back after the switch.
 //
-// That failback truncates the records that the source lacks. So prepareFailback fails if clients have written to a topic that is not in
-// taken, the list of topics that the source has taken over.
+// That failback truncates the records that the source lacks. So prepareFailback fails if clients have written to a topic that the source
+// has not taken over. The parameter taken lists the topics that the source has taken over.
 func (s *switchLeader) prepareFailback(ctx context.Context, m *switchover.Mirror, switchSeq int64, taken []string) error {
 	safe := map[string]bool{}
 	for _, topic := range taken {
@@ -58,9 +58,9 @@ func (s *switchLeader) prepareFailback(ctx context.Context, m *switchover.Mirror
 // localWrites lists the topics that clients have written to on a mirror's destination since the failover. A switch back uses the list to
 // find the records that the source lacks.
 type localWrites struct {
-	ends       ends.Cluster
+	ends       ends.Snapshot
 	written    []string // mirrored topics that contain records written on the destination
-	unmirrored []string // topics that have records and that the mirror would select, but that are not copies
+	unmirrored []string // unmirrored lists the non-empty topics that match the mirror's selection, but are not copies.
 }
 
 func (s *switchLeader) readLocalWrites(ctx context.Context, m *switchover.Mirror) (l localWrites, err error) {
@@ -137,7 +137,7 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 		}
 		mirrored := func(topic string) bool { return a.m.Topic(topic) && a.s.View.HasTopic(topic) }
 		// A failure to remove the members matters only if it prevents an offset commit.
-		_, stay := groupmove.RemoveReaders(ctx, a.m.Source, a.m.Group, mirrored)
+		_, removeErr := groupmove.RemoveReaders(ctx, a.m.Source, a.m.Group, mirrored)
 		shared := func(topic string) bool { return mirrored(topic) && !slices.Contains(l.written, topic) }
 		carried, err := groupmove.CopyBack(ctx, groupmove.Failback{
 			From: a.m.Destination, To: a.m.Source, Group: a.m.Group, Topic: shared, Logs: a.s.LogOf, AtFailover: a.s.offsetsAtFailover(),
@@ -147,16 +147,16 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 		}
 		if err != nil {
 			return got.failUnlessForced(a.req.Force,
-				problem.Say("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(stay, err)))
+				problem.Say("the groups' offsets were not carried back, so consumers read again: %v", cmp.Or(removeErr, err)))
 		}
 		return nil
 	})
 	return got, err
 }
 
-// markAsCopied stores in the ledger that the offsets which were carried back to the source are now copies of the source's offsets.
-// Otherwise they would be treated as offsets that clients have committed on the destination. They would then remain even if the group is
-// deleted on the source before the offsets are next copied.
+// markAsCopied handles group offsets that a switch back has copied to the source. It stores in the ledger that the destination's offsets
+// are now copies of the source's offsets. Otherwise they would be treated as offsets that clients have committed on the destination. They
+// would then remain even if the group is deleted on the source before the offsets are next copied.
 func (s *switchLeader) markAsCopied(ctx context.Context, carried groupmove.Offsets) error {
 	groups := map[partkey.Key][]string{}
 	for name, offsets := range carried {
@@ -177,8 +177,8 @@ func (s *switchLeader) markAsCopied(ctx context.Context, carried groupmove.Offse
 	return s.Writer.PutNotes(ctx, notes...)
 }
 
-// offsetsAtFailover returns a function that returns the offset that a group had on both clusters when a partition was failed over. That
-// function returns -1 if the offset is unknown.
+// offsetsAtFailover returns a function that looks up a group's offset in a partition, as both clusters had it when the partition was failed
+// over. That function returns -1 if the offset is unknown.
 func (s *switchLeader) offsetsAtFailover() func(group, topic string, partition int32) int64 {
 	notes := map[partkey.Key]*groupreport.Copies{}
 	return func(group, topic string, partition int32) int64 {
@@ -196,7 +196,7 @@ func (s *switchLeader) offsetsAtFailover() func(group, topic string, partition i
 
 // neededRaise returns how much must be added to the source's leader epochs, so that they exceed all epochs that clients have seen on the
 // destination (W11).
-func neededRaise(view *ledger.View, here, there ends.Cluster) (by int32) {
+func neededRaise(view *ledger.View, here, there ends.Snapshot) (by int32) {
 	for k, e := range here.Of {
 		if p := view.Partition(k.Topic, k.Partition); p != nil && p.Record != nil && there.Of[k] != nil {
 			// The headroom allows for leader elections between this reading and the clients' move.

@@ -63,7 +63,7 @@ func (a *switchFailover) syncTopicChanges(ctx context.Context) error {
 }
 
 // changedOnSource reports whether the source lacks a topic, or has the topic under a different id than the ledger has stored for the copy.
-// c summarises the ledger's entries for the copy. t is the source's topic of that name, if it exists.
+// c summarises the ledger's entries for the copy, and c.Records is 0 if there are none. t is the source's topic of that name, if it exists.
 func (a *switchFailover) changedOnSource(name string, c deletenote.Copy, t kadm.TopicDetail, exists bool) bool {
 	followsSource := c.Follows && c.Mirror == a.m.Mirror
 	switch {
@@ -97,15 +97,15 @@ func (a *switchFailover) findMirroredBack(ctx context.Context, all *ask.Snapshot
 	if err != nil {
 		return nil, fmt.Errorf("the cluster that clients go to does not answer: %w", err)
 	}
-	echoes := map[string]bool{}
+	mirroredBack := map[string]bool{}
 	for topic, t := range there {
 		// A copy has the same topic id as its original, and no more partitions than the original. The source's ledger is read only if both
 		// are true, because clients wait during that read.
 		sameID := !ledger.ID(t.ID).IsZero() && t.ID == here[topic].ID
 		looksCopied := sameID && len(t.Partitions) <= len(here[topic].Partitions)
-		echoes[topic] = looksCopied && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
+		mirroredBack[topic] = looksCopied && a.s.Copier().Echoes(ctx, a.m.Mirror, topic, all.Asked)
 	}
-	return echoes, nil
+	return mirroredBack, nil
 }
 
 // topicsDeletedOnSource returns the mirror's topics that the source has deleted, according to the ledger. A topic's value is true if the

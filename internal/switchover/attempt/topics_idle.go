@@ -18,8 +18,8 @@ import (
 // completely copied. The topic goes through the steps after all if a report excludes one of its partitions, or if any of its ledger entries
 // changes.
 
-// idleTopic is a snapshot of a topic that was completely copied before a switch made the clients wait, and that no client has written to
-// since. The switch skips such a topic while clients wait, and fails it over after they have moved.
+// idleTopic is a snapshot of a topic that needs no work while a switch makes clients wait. The topic was completely copied before the wait
+// began, and no client has written to it since. The switch skips such a topic while clients wait, and fails it over after they have moved.
 type idleTopic struct {
 	version          uint64
 	parts            []*ledger.Partition
@@ -69,7 +69,7 @@ func (a *switchFailover) busyPartitions() []*ledger.Partition {
 }
 
 // withoutIdle returns the log ends in e without the partitions of the idle topics.
-func (a *switchFailover) withoutIdle(e ends.Cluster) ends.Cluster {
+func (a *switchFailover) withoutIdle(e ends.Snapshot) ends.Snapshot {
 	if len(a.idle) == 0 {
 		return e
 	}

@@ -50,9 +50,9 @@ func (w *trackedWrites) join(o *trackedWrites) {
 	w.Touched.Join(o.Touched)
 }
 
-// touchedSince returns the topics that clients have written to between the states ARMED and FENCED. It returns nil if any topic may have
-// been written to. That includes the case that an instance has started or ended in between, because that instance has not tracked the
-// writes all the time.
+// touchedSince returns the topics that clients have written to between the states ARMED and FENCED. It returns nil if the list is
+// uncertain, so that every topic may have been written to. For example, an instance that has started or ended in between has not tracked
+// the writes all the time.
 func (w *trackedWrites) touchedSince(armed trackedWrites) *ledger.Touched {
 	if armed.Touched.All || w.Touched.All || !slices.Equal(armed.Instances, w.Instances) {
 		return nil
@@ -63,7 +63,7 @@ func (w *trackedWrites) touchedSince(armed trackedWrites) *ledger.Touched {
 // preFenceEnds holds the log ends and topics that a switch reads in the state ARMED, before clients have to wait. In the state FENCED, the
 // switch then has to read only the partitions that may have changed.
 type preFenceEnds struct {
-	ends ends.Cluster // the log ends of the cluster that the clients leave
+	ends ends.Snapshot // the log ends of the cluster that the clients leave
 
 	// The following fields are needed only for the cluster that the clients move to.
 	mirror     string
@@ -72,9 +72,9 @@ type preFenceEnds struct {
 	idle       map[string]*idleTopic
 }
 
-// findIdleTopics builds a preFenceEnds from the source's log ends in there, by adding the destination's topics and the idle topics. It must
-// be called after the failover commands have been stored in advance.
-func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Cluster) *preFenceEnds {
+// findIdleTopics builds a preFenceEnds from the source's log ends, which the parameter there holds. It adds the destination's topics and
+// the idle topics. It must be called after the failover commands have been stored in advance.
+func (s *switchLeader) findIdleTopics(ctx context.Context, m *switchover.Mirror, st ledger.Switch, there ends.Snapshot) *preFenceEnds {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	v := &preFenceEnds{ends: there, mirror: m.Mirror, seq: st.Seq, idle: map[string]*idleTopic{}}
@@ -99,8 +99,8 @@ func destinationTopics(ctx context.Context, m *switchover.Mirror) *ask.Snapshot 
 	return nil
 }
 
-// refreshDestTopics is like destinationTopics, but refreshes only the topics of the partitions in written. The last records of those
-// partitions may have been copied to a leader that was elected after v was read (H31).
+// refreshDestTopics is like destinationTopics, but refreshes only the topics of the partitions that the parameter written lists. The last
+// records of those partitions may have been copied to a leader that was elected after v was read (H31).
 func (v *preFenceEnds) refreshDestTopics(ctx context.Context, m *switchover.Mirror, written []partkey.Key) *ask.Snapshot {
 	names := map[string]bool{}
 	for _, k := range written {

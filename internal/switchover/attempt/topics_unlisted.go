@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/systopic"
 )
 
-// unlistedTopics holds the names of the topics that exist on the source, but that its Metadata responses omit because Lockstep's user may
-// not describe them. A switch needs the names to report that those topics are not copied.
+// unlistedTopics holds the names of the source's topics that Lockstep's user may not describe. The source's Metadata responses omit such
+// topics. A switch needs the names to report that those topics are not copied.
 type unlistedTopics struct {
 	names      []string
 	exhaustive bool // the brokers' responses prove that there are no further unlisted topics

@@ -98,8 +98,8 @@ func (a *attempt) formerWaves() []string {
 		return nil
 	}
 	view := a.s.View
-	// Switched lists the mirrors and waves that have had a front or a switch. Whole returns the mirror of a wave, and returns any other
-	// name unchanged.
+	// SwitchedMirrors lists the mirrors and waves that have had a front or a switch. MirrorOf returns the mirror of a wave, and returns any
+	// other name unchanged.
 	return slices.DeleteFunc(view.SwitchedMirrors(), func(name string) bool {
 		whole := wavenote.MirrorOf(view, name)
 		switch {
@@ -129,8 +129,8 @@ func (s *switchLeader) awaitLostInputs(ctx context.Context, m *switchover.Mirror
 		return !slices.ContainsFunc(siblings, func(name string) bool {
 			st := s.State(name)
 
-			// A switch from a lost source also fails over each of the mirror's waves whose clients are still on the source, even if that
-			// wave's own switch has not begun yet. st.Lost is true once it has begun.
+			// A switch from a lost source also fails over each of the mirror's waves whose clients are still on the source. So wait for
+			// such a wave even if its own switch has not begun yet. st.Lost is true once the wave's switch has begun.
 			takenAlong := m.Waves.Has(name) && st.Side == epoch.SideSource
 			failsOver := st.Lost || takenAlong
 			return failsOver && slices.ContainsFunc(s.Partitions(name), underWay)

@@ -25,10 +25,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// siblingWaves is the part of a switch that handles the topics which the moving clients read, but which belong to other mirrors or waves of
-// the same source. It waits until the copies of those topics have caught up, and copies the groups' offsets in them.
+// siblingWaves is the part of a switch that handles topics of the source's other mirrors and waves, which the moving clients may read. It
+// waits until the copies of those topics have caught up, and copies the groups' offsets in them.
 //
-// In its methods, source and destination always have the meaning of [routing.Service.Forward], whichever direction the switch has.
+// In its methods, the source is always the cluster on which the clients began, whichever direction the switch has (see
+// [routing.Service.Forward]).
 type siblingWaves struct {
 	s      *routing.Service
 	m      *switchover.Mirror
@@ -74,7 +75,7 @@ func (a *attempt) announceGroups(ctx context.Context) error {
 }
 
 // syncInputs runs in the state FENCED. It prepares the other mirrors' topics that the moving clients read, and copies the groups' offsets
-// in those topics. The result has only its warnings and its raise set. a may be nil.
+// in those topics. In the result, only the warnings and the amount to add to the leader epochs are set. The receiver may be nil.
 func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err error) {
 	switch {
 	case a == nil:
@@ -85,7 +86,7 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	case a.leader.frontsLeader().Service != a.s:
 		// The fronts have acknowledged the state in one ledger, but have stored their latest reports in the other ledger.
 		if _, err := a.s.View.Sync(ctx, time.Now()); err != nil {
-			// this only waits for those reports, and nothing is removed on that basis
+			// Sync only waits until those reports have been read. Its result is not used to remove anything.
 			return got, err
 		}
 	}
@@ -93,36 +94,36 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	if err != nil {
 		return got, err
 	}
-	var noting errgroup.Group
-	defer func() { err = cmp.Or(err, noting.Wait()) }()
-	var places groupmove.Snapshot
+	var storing errgroup.Group
+	defer func() { err = cmp.Or(err, storing.Wait()) }()
+	var snapshot groupmove.Snapshot
 	from := a.m.Source
 	to := a.m.Destination
-	meet := a.awaitInputs
-	commit := func() error { return places.Commit(ctx, a.m.Destination, a.s.LogOf) }
+	prepareInputs := a.awaitInputs
+	commit := func() error { return snapshot.Commit(ctx, a.m.Destination, a.s.LogOf) }
 	if a.req.To == sites.Second {
-		noting.Go(func() error { return a.s.StoreEnds(ctx, a.m, c.Topology) })
+		storing.Go(func() error { return a.s.StoreEnds(ctx, a.m, c.Topology) })
 	} else {
 		from, to = to, from
-		meet = a.raiseAboveInputs
-		commit = func() error { return a.commitOnSource(ctx, c, places) }
+		prepareInputs = a.raiseAboveInputs
+		commit = func() error { return a.commitOnSource(ctx, c, snapshot) }
 		for topic := range c.Topology.Topics {
 			if c.Topology.Staying(a.m.Mirror, topic) {
-				// Include every topic that stays, because the fronts only sample what clients read, and a client must never see a leader
-				// epoch decrease.
+				// Include every topic whose clients stay where they are. The fronts only sample what clients read, so the moving clients
+				// may have read any such topic. A client must never see a leader epoch decrease.
 				c.Read[topic] = false
 			}
 		}
 	}
 	if len(c.Groups) > 0 {
-		places, err = groupmove.ReadSnapshot(ctx, from, to, c.Has, func(topic string) bool { return a.stayingMirrorOf(c, topic) != "" })
+		snapshot, err = groupmove.ReadSnapshot(ctx, from, to, c.Has, func(topic string) bool { return a.stayingMirrorOf(c, topic) != "" })
 	}
-	places.Seats = a.seats
+	snapshot.Seats = a.seats
 	if err == nil && a.m.Group != nil {
 		// Only mirrored groups are cleared, because the offsets of other groups may never have been on both clusters.
-		err = places.DeleteStale(ctx, from, to, a.m.Group)
+		err = snapshot.DeleteStale(ctx, from, to, a.m.Group)
 	}
-	for _, of := range places.All() {
+	for _, of := range snapshot.All() {
 		for topic := range of {
 			if _, read := c.Read[topic]; !read {
 				c.Read[topic] = false
@@ -131,7 +132,7 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 	}
 	c.Inputs = slices.Sorted(maps.Keys(c.Read))
 	if len(c.Inputs) > 0 {
-		if err := meet(ctx, c, places.All(), &got); err != nil {
+		if err := prepareInputs(ctx, c, snapshot.All(), &got); err != nil {
 			return got, err
 		}
 		err = cmp.Or(commit(), err)
@@ -144,7 +145,7 @@ func (a *siblingWaves) syncInputs(ctx context.Context) (got failoverResult, err 
 }
 
 // stayingMirrorOf returns the other mirror or wave that a topic belongs to, if the clients of that mirror or wave are on the source.
-// Otherwise it returns "". c.Estate.Topics has the mirror or wave of each topic in the ledger.
+// Otherwise it returns "". c.Topology.Topics has the mirror or wave of each topic in the ledger.
 func (a *siblingWaves) stayingMirrorOf(c *routing.MoveScope, topic string) string {
 	of := c.Topology.Topics[topic]
 	sel := a.m.Waves
@@ -172,9 +173,9 @@ func (a *siblingWaves) hasCopy(k partkey.Key, source *ask.Snapshot) bool {
 	return p.Record.Begun() && isCopyOf(p.Record, source.Topic(k.Topic))
 }
 
-// awaitInputs waits until every instance can serve the moving clients' positions in the topics of other mirrors. This requires a checkpoint
-// in the ledger, because a position may lie in a hole after the last record. While the switch's ledger note lists a topic, the instances
-// that mirror the topic store their checkpoints immediately.
+// awaitInputs waits until every instance can serve the moving consumers' positions in the topics of other mirrors. A position may lie in a
+// hole after the last record, so the mirror must first store its progress in the ledger (a checkpoint). While the switch's ledger note
+// lists a topic, the instances that mirror the topic store their checkpoints immediately.
 func (a *siblingWaves) awaitInputs(ctx context.Context, c *routing.MoveScope, offsets groupmove.Offsets, got *failoverResult) error {
 	if err := a.s.StoreMoveSet(ctx, a.m.Mirror, c.MoveSet); err != nil {
 		return err
@@ -285,7 +286,7 @@ func (a *siblingWaves) failedInputError(c *routing.MoveScope, needs map[partkey.
 }
 
 // lagError returns an error that explains why a copy has not reached its offset in needs. last holds the source's log ends.
-func (a *siblingWaves) lagError(c *routing.MoveScope, needs map[partkey.Key]int64, last ends.Cluster) error {
+func (a *siblingWaves) lagError(c *routing.MoveScope, needs map[partkey.Key]int64, last ends.Snapshot) error {
 	k := slices.MinFunc(slices.Collect(maps.Keys(needs)), partkey.Compare)
 	if e := last.Of[k]; e != nil && e.Stable < needs[k] {
 		// Only committed records are copied, and this switch doesn't pause the producer of the open transaction.
@@ -296,10 +297,11 @@ func (a *siblingWaves) lagError(c *routing.MoveScope, needs map[partkey.Key]int6
 	return fmt.Errorf("the clients read %v of mirror %s, which has not caught up", k, a.stayingMirrorOf(c, k.Topic))
 }
 
-// raiseAboveInputs computes what the fronts must add to the source's leader epochs, for clients that have seen the destination's epochs of
-// other mirrors' topics (W11). It also removes from offsets the topics that the source has deleted and created again.
+// raiseAboveInputs computes what the fronts must add to the source's leader epochs (W11). The returning clients have seen the destination's
+// epochs in other mirrors' topics. raiseAboveInputs also removes the groups' offsets in topics that the source has deleted and created
+// again.
 func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.MoveScope, offsets groupmove.Offsets, got *failoverResult) error {
-	var epochs [2]ends.Cluster
+	var epochs [2]ends.Snapshot
 	for i, cl := range []*kgo.Client{a.m.Destination, a.m.Source} {
 		p, err := ask.Topics(ctx, cl, c.Inputs...)
 		if err != nil {
@@ -322,13 +324,13 @@ func (a *siblingWaves) raiseAboveInputs(ctx context.Context, c *routing.MoveScop
 
 // commitOnSource overwrites the groups' offsets on the source with their offsets on the destination. The fronts have refused these groups
 // on the source, so the source's offsets are out of date even if they are higher.
-func (a *siblingWaves) commitOnSource(ctx context.Context, c *routing.MoveScope, places groupmove.Snapshot) error {
+func (a *siblingWaves) commitOnSource(ctx context.Context, c *routing.MoveScope, snapshot groupmove.Snapshot) error {
 	// A failure to remove the members matters only if it prevents an offset commit.
-	_, stay := groupmove.RemoveReaders(ctx, a.m.Source, func(group string) bool {
+	_, removeErr := groupmove.RemoveReaders(ctx, a.m.Source, func(group string) bool {
 		return c.Has(group) && !a.seats.Has(group)
 	}, func(string) bool { return true })
-	if err := places.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.LogOf); err != nil {
-		return cmp.Or(stay, err)
+	if err := snapshot.CommitBack(ctx, a.m.Destination, a.m.Source, a.s.LogOf); err != nil {
+		return cmp.Or(removeErr, err)
 	}
 	return nil
 }

@@ -36,8 +36,8 @@ const (
 	minInterval = time.Second
 	// recheckInterval is the length of a second measurement, which shows whether a producer that bypassed the fronts is still writing.
 	recheckInterval = 2 * time.Second
-	// baselineLife is the age at which a baseline is replaced. Otherwise the counts of old retries could hide new writes that bypass the
-	// fronts.
+	// baselineLife is the age at which the log ends and counts from which growth is measured are read anew. Retried writes are counted more
+	// than once, so over a long time they could hide writes that bypass the fronts.
 	baselineLife = 30 * time.Second
 	// writerLife is how long the gate still warns of a producer that bypassed the fronts and has paused since.
 	writerLife = 5 * time.Minute
@@ -49,7 +49,7 @@ type Cluster struct {
 	Client *kgo.Client
 	// Wanted selects the partitions that only the fronts' clients should write to.
 	Wanted func(partkey.Key) bool
-	// IDs returns further ids by which clients may name a topic.
+	// IDs returns the topic ids, other than the broker's own, that clients may use for a topic.
 	IDs func(topic string) []ledger.ID
 	// Count queries all instances for the number of records that they have passed on to this cluster.
 	Count func(context.Context) Counts
@@ -135,7 +135,7 @@ var errRestarts = errors.New("instances have started or ended meanwhile")
 // compare compares the topics' growth since the baseline with the counted records. It first waits until the baseline is minAge old.
 func (w *Detector) compare(ctx context.Context, c Cluster, minAge time.Duration) (comparison, error) {
 	result, err := w.compareOnce(ctx, c, minAge)
-	if errors.Is(err, errRestarts) { // the first try has taken a new baseline
+	if errors.Is(err, errRestarts) { // the first try has read new log ends and counts to compare with
 		return w.compareOnce(ctx, c, minAge)
 	}
 	return result, err
@@ -211,8 +211,8 @@ func readLogEnds(ctx context.Context, c Cluster) (logEnds, error) {
 	return r, nil
 }
 
-// growthSince returns the offset ranges that were appended since was, by topic, and whether every partition could be compared. A partition
-// that has had a leader election can't be compared, because it may have lost records and received them again.
+// growthSince returns, by topic, the offset ranges that were appended since the snapshot was. all says whether every partition could be
+// compared. A partition that has had a leader election can't be compared, because it may have lost records and received them again.
 func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all bool) {
 	grown = map[string][]offsetRange{}
 	all = true
@@ -230,8 +230,8 @@ func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all b
 	return grown, all
 }
 
-// findWriters examines each topic that has grown by more offsets than the instances have counted between before and after. It adds the
-// topic to c.writers if the surplus consists of producers' records.
+// findWriters adds to c.writers the topics that have received more records from producers than the fronts have passed on. It examines only
+// the topics that have grown by more offsets than the instances counted between the counts before and after.
 func (c *comparison) findWriters(ctx context.Context, cluster Cluster, before, after Counts, topics *ask.Snapshot, grown map[string][]offsetRange) {
 	ctx, cancel := context.WithTimeout(ctx, readLimit)
 	defer cancel()
@@ -260,8 +260,8 @@ func (c *comparison) findWriters(ctx context.Context, cluster Cluster, before, a
 	}
 }
 
-func length(stretches []offsetRange) (offsets int64) {
-	for _, s := range stretches {
+func length(ranges []offsetRange) (offsets int64) {
+	for _, s := range ranges {
 		offsets += s.to - s.from
 	}
 	return offsets

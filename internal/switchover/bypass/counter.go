@@ -78,7 +78,7 @@ func (c Counts) unsettled(names []ledger.TopicHash) bool {
 // Queries and responses go through one ledger. An instance counts only after it has read the query, so no clocks need to agree. Counter is
 // safe for concurrent use.
 type Counter struct {
-	h          *switchover.ClusterPart
+	part       *switchover.ClusterPart
 	countLocal func(context.Context, epoch.Side) (ledger.Passed, error)
 
 	querying ctxsync.Lock // keeps the queries in order
@@ -86,8 +86,8 @@ type Counter struct {
 }
 
 // NewCounter returns a Counter that calls own to get this instance's counts.
-func NewCounter(h *switchover.ClusterPart, own func(context.Context, epoch.Side) (ledger.Passed, error)) *Counter {
-	return &Counter{h: h, countLocal: own, last: ledger.QueryID{Process: rand.Text()}}
+func NewCounter(part *switchover.ClusterPart, own func(context.Context, epoch.Side) (ledger.Passed, error)) *Counter {
+	return &Counter{part: part, countLocal: own, last: ledger.QueryID{Process: rand.Text()}}
 }
 
 // Count queries the given instances for the records that they have passed on to a cluster. If this instance is the only one, Count writes
@@ -98,7 +98,7 @@ func (c *Counter) Count(ctx context.Context, side epoch.Side, instances []string
 	counting.Go(func() { own = c.countOwn(ctx, side) })
 	counts := Counts{}
 	for _, id := range instances {
-		if id != c.h.ID {
+		if id != c.part.ID {
 			counts[id] = nil
 		}
 	}
@@ -106,7 +106,7 @@ func (c *Counter) Count(ctx context.Context, side epoch.Side, instances []string
 		c.countOthers(ctx, side, counts)
 	}
 	counting.Wait()
-	counts[c.h.ID] = own
+	counts[c.part.ID] = own
 	return counts
 }
 
@@ -128,16 +128,16 @@ func (c *Counter) countOthers(ctx context.Context, side epoch.Side, counts Count
 	if err != nil {
 		return
 	}
-	open := maps.Clone(counts)
-	c.h.View.UntilSwitch(ctx, func() bool {
-		for id := range open {
-			report := c.h.View.PassedReport(side, id)
-			if report.Queries[c.h.ID].Covers(query) {
+	pending := maps.Clone(counts)
+	c.part.View.UntilSwitch(ctx, func() bool {
+		for id := range pending {
+			report := c.part.View.PassedReport(side, id)
+			if report.Queries[c.part.ID].Covers(query) {
 				counts[id] = report.Passed
-				delete(open, id)
+				delete(pending, id)
 			}
 		}
-		return len(open) == 0
+		return len(pending) == 0
 	})
 }
 
@@ -148,18 +148,18 @@ func (c *Counter) sendQuery(ctx context.Context, side epoch.Side) (ledger.QueryI
 	}
 	defer c.querying.Release()
 	c.last.Number++
-	return c.last, c.h.Writer.PutNotes(ctx, ledger.PassedQuery{Instance: c.h.ID, Query: c.last}.Note(side))
+	return c.last, c.part.Writer.PutNotes(ctx, ledger.PassedQuery{Instance: c.part.ID, Query: c.last}.Note(side))
 }
 
 // Serve responds to the other instances' queries until ctx ends.
 func (c *Counter) Serve(ctx context.Context) {
 	var served [2]map[string]ledger.QueryID
 	for ctx.Err() == nil {
-		changed := c.h.View.SwitchChanged()
+		changed := c.part.View.SwitchChanged()
 		failed := false
 		for _, side := range []epoch.Side{epoch.SideSource, epoch.SideDestination} {
-			queries := c.h.View.PassedQueries(side)
-			delete(queries, c.h.ID)
+			queries := c.part.View.PassedQueries(side)
+			delete(queries, c.part.ID)
 			if len(queries) == 0 || maps.Equal(queries, served[side]) {
 				continue
 			}
@@ -181,5 +181,5 @@ func (c *Counter) respond(ctx context.Context, side epoch.Side, queries map[stri
 	report := ledger.PassedReport{Queries: queries, Passed: c.countOwn(ctx, side)}
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	return c.h.Writer.PutNotes(ctx, report.Note(side, c.h.ID))
+	return c.part.Writer.PutNotes(ctx, report.Note(side, c.part.ID))
 }

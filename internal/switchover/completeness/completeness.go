@@ -1,8 +1,7 @@
 // Package completeness decides whether any records are missing when clients leave a cluster. It does no I/O.
 //
 // [Judge] goes through every topic and partition of that cluster. Each needs evidence that its copy is complete, or a reason why it stays
-// behind. The zero value of each type is no evidence. So if a caller has not examined something, the result never says that nothing is
-// missing.
+// behind. A zero value never counts as evidence. So the result says that nothing is missing only if the caller has examined everything.
 package completeness
 
 import (
@@ -37,8 +36,8 @@ const (
 	Unselected                    // the configuration doesn't select the topic
 )
 
-// Topic is what is known about one topic of the cluster that the clients leave, as input for the check that no records are missing. Unless
-// the Disposition is Moves or Moved, no further field but Name is needed.
+// Topic holds the facts about one topic of the cluster that the clients leave, as input for the check that no records are missing. If the
+// Disposition is neither Moves nor Moved, only Name needs to be set as well.
 type Topic struct {
 	Name        string
 	Disposition Disposition
@@ -50,8 +49,8 @@ type Topic struct {
 	Replaced, Warned bool
 }
 
-// Partition is what is known about one partition of the cluster that the clients leave, and about its copy, as input for the check that no
-// records are missing.
+// Partition holds the facts about one partition of the cluster that the clients leave, and about its copy. These facts are input for the
+// check that no records are missing.
 type Partition struct {
 	Read          bool  // Start, End and Grown are known
 	Start, End    int64 // the log's start and end offsets; Start may be too low
@@ -66,7 +65,7 @@ type Copy struct {
 	Exists      bool
 	End         int64 // the first offset that is not copied
 	Torn        bool  // the copy may be missing a part of a transaction, or the values of some keys
-	Open        bool  // transactions without a marker were left out
+	Open        bool  // the copy leaves out transactions that were still open
 	Oldest      Oldest
 	SkipsOldest bool // the mirror was configured to skip the oldest records (topics.begin_at)
 }
@@ -77,12 +76,14 @@ type Oldest uint8
 
 // These are the results of the comparison.
 const (
-	OldestUnknown Oldest = iota // the comparison has failed, or a difference has no other evidence than a retention setting
-	OldestKept                  // the copy is missing no records, or only records that are known to be past the source's retention
+	// the comparison has failed, or the copy is missing old records and only a retention setting suggests that they have expired
+	OldestUnknown Oldest = iota
+	OldestKept           // the copy is missing no records, or only records that are known to be past the source's retention
 	OldestLost
 )
 
-// Kind is the reason why the copy of a topic or a partition is incomplete, or can't be shown to be complete, at a switch.
+// Kind is a reason why records may be missing after a switch, such as a partition without a copy, or a copy that ends at another offset
+// than its original.
 type Kind uint8
 
 // These are the kinds, the most serious first.
@@ -91,7 +92,7 @@ const (
 	Differs               // the copy and the original end at different offsets
 	WrittenInFence        // the original has grown while the fronts made requests wait
 	Uncopied              // the partition has no copy
-	Stranded              // the partition's wave has moved already, but the partition has records and no copy
+	MovedUncopied         // the partition's wave has moved already, but the partition has records and no copy
 	MovedThenWritten      // the partition's wave has moved already, and the copy is missing the newest records
 	Replaced              // the copy is of an earlier topic with the same name
 	Torn                  // the copy may be missing a part of a transaction, or the values of some keys
@@ -109,8 +110,8 @@ const (
 	Empty // a topic that was created during the switch, and has neither records nor a copy
 	Open
 
-	// LeftOut and the following kinds result from the configuration and from Lockstep's rights. The report still says that nothing is
-	// missing, and names them as exceptions.
+	// LeftOut and the following kinds result from the configuration and from Lockstep's rights. With these kinds, a switch still reports
+	// that nothing is missing, but lists the exceptions.
 	LeftOut
 	OldestSkipped
 	MaybeHidden // the cluster may have topics that Lockstep's user may not describe
@@ -120,8 +121,8 @@ const (
 // Blocks reports whether a finding of this kind must keep a switch from moving the clients.
 func (k Kind) Blocks() bool { return k < Waived }
 
-// Result lists the topics and partitions whose copies [Judge] could not confirm as complete, grouped by the reason. A switch uses it to
-// decide whether it may report that nothing is missing.
+// Result is the outcome of the check that no records are missing at a switch. It lists the topics and partitions whose copies could not be
+// confirmed as complete, grouped by the reason.
 type Result struct {
 	judged bool
 	found  [kinds][]partkey.Key // sorted; the partition is -1 for a whole topic
@@ -221,8 +222,8 @@ func (p Partition) judge() Kind {
 	return complete
 }
 
-// judgeMoved checks a partition whose wave has moved already. It looks only for records that the other cluster doesn't have, because that
-// wave's switch has checked the copy.
+// judgeMoved checks a partition whose wave has moved already. The switch of that wave has checked the copy, so judgeMoved looks only for
+// records that exist only on the cluster that the clients have left.
 func (p Partition) judgeMoved() Kind {
 	switch {
 	case p.IsReverseCopy:
@@ -234,7 +235,7 @@ func (p Partition) judgeMoved() Kind {
 	case p.Copy.Exists:
 		return MovedThenWritten
 	}
-	return Stranded
+	return MovedUncopied
 }
 
 // Of returns the partitions that have a finding of a kind, sorted.

@@ -43,7 +43,7 @@ func TestJudge(t *testing.T) {
 			Uncopied, func(_ *Evidence, t *Topic, _ *Partition) { t.Partitions = append(t.Partitions, Partition{Read: true}) },
 		},
 		"new with records":   {Uncopied, func(_ *Evidence, t *Topic, p *Partition) { t.New, p.Copy = true, Copy{} }},
-		"a namesake":         {Stranded, func(_ *Evidence, t *Topic, p *Partition) { t.Disposition, p.Copy = Moved, Copy{} }},
+		"a namesake":         {MovedUncopied, func(_ *Evidence, t *Topic, p *Partition) { t.Disposition, p.Copy = Moved, Copy{} }},
 		"late":               {MovedThenWritten, func(_ *Evidence, t *Topic, p *Partition) { t.Disposition, p.End = Moved, 8 }},
 		"replaced":           {Replaced, func(_ *Evidence, t *Topic, _ *Partition) { t.Replaced = true }},
 		"torn":               {Torn, func(_ *Evidence, _ *Topic, p *Partition) { p.Copy.Torn = true }},

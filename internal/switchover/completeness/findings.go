@@ -84,7 +84,7 @@ func (r Result) describe(k Kind, commands *problem.Commands) (cause, before, aft
 		return "somebody writes to " + topics + " past the front", "give that producer the front's address", "those records stay behind"
 	case Uncopied:
 		return "topic " + topics + " is not mirrored with all its partitions, because " + parts + " has no copy", again, byHand
-	case Stranded:
+	case MovedUncopied:
 		const save = "save those records, and delete the topic at the brokers of the cluster that the clients leave"
 		return "topic " + topics + " belongs to clients that have moved, " +
 			"but the cluster that they have left has a topic of that name whose records have no copy", save, byHand

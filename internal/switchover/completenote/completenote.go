@@ -1,6 +1,6 @@
-// Package completenote defines the two ledger notes by which a switch learns that a copy is complete, without waiting for the failover of
-// each partition. The instance that runs the switch writes the source's log ends in one note. Each instance that mirrors partitions
-// responds with a note that reports its partitions as complete.
+// Package completenote defines two ledger entries (notes) that show a switch that the copy is complete, so that the switch need not wait
+// for each partition's failover. The instance that runs the switch writes the source's log ends in one note. Each instance that mirrors
+// partitions responds with a note that reports its partitions as complete.
 package completenote
 
 import (
@@ -15,24 +15,26 @@ import (
 var (
 	// SourceEndsNote holds the source's log ends in the state FENCED of the newest switch.
 	SourceEndsNote = ledger.Declare[SourceEnds]("switch-drained", ledger.PerMirror, "14f2fcff")
-	// CompleteNote holds which partitions one instance has completely copied. The note's subject ends in the number of the lowest ledger
-	// partition that the instance owns.
+	// CompleteNote holds which partitions one instance has completely copied. Each instance is responsible for some partitions of the
+	// ledger topic, and the note's subject ends in the lowest of their numbers.
 	CompleteNote = ledger.Declare[Complete]("switch-complete.*", ledger.PerMirror, "14f2fcff")
 )
 
-// SourceEnds is the ledger note in which a switch publishes the source's log end offsets while clients wait. It tells the instances that
-// mirror the partitions how far to copy, and lets them act on the failover commands that the switch has stored in advance.
+// SourceEnds is the ledger entry in which a switch publishes the source's log end offsets while clients wait. The instances that mirror the
+// partitions copy up to these offsets. The entry also permits them to carry out the failover commands that the switch has stored in
+// advance.
 type SourceEnds struct {
 	Seq int64     `json:"seq"` // the sequence number of the switch's state FENCED
-	At  time.Time `json:"at"`  // the time of the switch's failover commands
+	At  time.Time `json:"at"`  // the timestamp of the switch's failover commands, which identifies the switch
 	// Read is when the log ends were requested. It is zero if the source is lost.
 	Read time.Time `json:"read,omitzero"`
-	// Ends has the source's log end for each partition whose checkpoint in the ledger was not at that end.
+	// Ends has the source's log end of a partition only if that end differs from the copy's position as stored in the ledger (its
+	// checkpoint).
 	Ends map[string]map[int32]int64 `json:"ends,omitempty"`
 	// AllFirst means that Ends was too large for a note. All partitions then fail over before the switch moves the clients.
 	AllFirst bool `json:"allFirst,omitempty"`
 	// ReadBeforeFence means that the switch also read the source's log ends before the state FENCED. Busy then lists, sorted, the topics
-	// that are not idle.
+	// that are not idle in the sense of [SourceEnds.Idle].
 	ReadBeforeFence bool     `json:"surveyed,omitempty"`
 	Busy            []string `json:"busy,omitempty"`
 }
@@ -40,8 +42,8 @@ type SourceEnds struct {
 // FailsOverFirst is the value in [SourceEnds].Ends for a partition that must fail over before the switch moves the clients.
 const FailsOverFirst = -1
 
-// Of returns the note that belongs to a mirror's failover commands of the time at, or nil. An unreadable note is ignored, which only makes
-// the switch wait.
+// Of returns the source's log ends for the switch whose failover commands have the timestamp at, or nil. An unreadable ledger entry is
+// ignored, which only makes the switch wait.
 func Of(v ledger.Notes, mirror string, at time.Time) *SourceEnds {
 	if d, _ := SourceEndsNote.Shared(v, mirror); d != nil && d.At.Equal(at) {
 		return d
@@ -52,7 +54,8 @@ func Of(v ledger.Notes, mirror string, at time.Time) *SourceEnds {
 // Lost reports whether the source was declared lost, so that the switch expects no response from it.
 func (d *SourceEnds) Lost() bool { return d.Read.IsZero() }
 
-// End returns the source's log end of a partition. If listed is false, the partition's log ends at its checkpoint in the ledger.
+// End returns the source's log end of a partition, or [FailsOverFirst]. If listed is false, the source's log ends at the copy's position as
+// stored in the ledger (its checkpoint).
 func (d *SourceEnds) End(topic string, partition int32) (end int64, listed bool) {
 	if d.AllFirst {
 		return FailsOverFirst, true
@@ -88,13 +91,15 @@ func (d *SourceEnds) Note(mirror string) *ledger.Note {
 	return SourceEndsNote.New(mirror, *d)
 }
 
-// Complete is the ledger note in which an instance reports to a switch that its partitions have finished copying, and that their groups'
-// offsets and their configs are in sync. Any instance can write a note, so Complete is no evidence that the records are copied. The
-// evidence is the checkpoints in the ledger, which only the instance that mirrors a partition can write (W34).
+// Complete is the ledger entry in which an instance reports to a switch that its partitions have finished copying. Their groups' offsets
+// and their configs are then in sync too. Any instance can write such an entry, so Complete is no evidence that the records are copied. The
+// evidence is each partition's stored copy position (checkpoint), which only the instance that mirrors the partition can write (W34).
 type Complete struct {
-	At               time.Time `json:"at"`    // the time of the switch's failover commands
-	LedgerPartitions []int32   `json:"homes"` // the ledger partitions whose mirrored partitions the note covers, sorted
-	// the partitions that are excepted, because they fail over before the clients move; sorted
+	At time.Time `json:"at"` // the timestamp of the switch's failover commands, which identifies the switch
+	// LedgerPartitions lists partitions of the ledger topic, sorted. The report covers every mirrored partition whose state is stored in
+	// one of them.
+	LedgerPartitions []int32 `json:"homes"`
+	// Except lists, by topic and sorted, the partitions that the report doesn't cover. These partitions fail over before the clients move.
 	Except map[string][]int32 `json:"except,omitempty"`
 	// Groups summarises the last copy of the groups' offsets. It is nil if the mirror copies no groups.
 	Groups *groupreport.Report `json:"groups,omitempty"`
@@ -105,8 +110,8 @@ func (c *Complete) Note(mirror string) *ledger.Note {
 	return CompleteNote.With(strconv.Itoa(int(c.LedgerPartitions[0]))).New(mirror, *c)
 }
 
-// Reports is the list of ledger notes in which the instances have reported their partitions as completely copied, for one attempt to
-// switch.
+// Reports is the list of the instances' reports to one switch. In each report, an instance states in the ledger that its partitions are
+// completely copied.
 type Reports []*Complete
 
 // Reports returns the [Complete] notes that belong to the same failover commands as d.

@@ -24,8 +24,8 @@ type End struct {
 	Epoch             int32 // the leader epoch
 }
 
-// Cluster is a snapshot of a cluster's log ends and topic metadata. A switch uses it to check that the copy is complete.
-type Cluster struct {
+// Snapshot has a cluster's log ends and topic metadata as they were read at one time. A switch uses it to check that the copy is complete.
+type Snapshot struct {
 	At     time.Time
 	Of     map[partkey.Key]*End
 	Topics *ask.Snapshot // the metadata of all topics of the cluster
@@ -33,7 +33,7 @@ type Cluster struct {
 
 // Unsettled reports whether any partition's last stable offset differs from its log end. The partition then had unreplicated records or an
 // open transaction, or has grown while it was read.
-func (e Cluster) Unsettled() bool {
+func (e Snapshot) Unsettled() bool {
 	for _, x := range e.Of {
 		if x.Stable != x.Log {
 			return true
@@ -55,17 +55,17 @@ type Reader struct {
 }
 
 // Read reads the log ends of the wanted topics.
-func Read(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (Cluster, error) {
+func Read(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (Snapshot, error) {
 	return Reader{Client: cl, Wanted: wanted}.Read(ctx)
 }
 
 // Read reads the log ends. If a partition's leader is being elected, Read waits for the election (W13).
-func (r Reader) Read(ctx context.Context) (Cluster, error) {
+func (r Reader) Read(ctx context.Context) (Snapshot, error) {
 	return r.ReadAfter(ctx, func() {})
 }
 
 // ReadAfter is like Read, but calls wait between reading the metadata and requesting the log ends.
-func (r Reader) ReadAfter(ctx context.Context, wait func()) (e Cluster, err error) {
+func (r Reader) ReadAfter(ctx context.Context, wait func()) (e Snapshot, err error) {
 	err = ask.Retry(ctx, func() (err error) {
 		e, err = r.try(ctx, wait)
 		return err
@@ -75,9 +75,9 @@ func (r Reader) ReadAfter(ctx context.Context, wait func()) (e Cluster, err erro
 
 // try reads the log ends first, and the last stable offsets afterwards. If the two offsets of a partition are equal, the high watermark
 // must be equal too, and is not requested.
-func (r Reader) try(ctx context.Context, wait func()) (Cluster, error) {
+func (r Reader) try(ctx context.Context, wait func()) (Snapshot, error) {
 	p, topics, err := Topics(ctx, r.Client, r.Wanted)
-	out := Cluster{At: p.Asked, Of: map[partkey.Key]*End{}, Topics: p}
+	out := Snapshot{At: p.Asked, Of: map[partkey.Key]*End{}, Topics: p}
 	if err != nil {
 		return out, err
 	}
@@ -101,7 +101,7 @@ func (r Reader) try(ctx context.Context, wait func()) (Cluster, error) {
 
 // applyStable stores the last stable offsets in e. It then requests the high watermarks of the partitions that are not stable up to their
 // log ends.
-func (e Cluster) applyStable(ctx context.Context, keys []partkey.Key, stable ask.ListedOffsets) error {
+func (e Snapshot) applyStable(ctx context.Context, keys []partkey.Key, stable ask.ListedOffsets) error {
 	if err := stable.Err(); err != nil {
 		return err
 	}
@@ -121,22 +121,22 @@ func (e Cluster) applyStable(ctx context.Context, keys []partkey.Key, stable ask
 	return high.Err()
 }
 
-// Refresh returns a copy of the snapshot was, with new log ends for the given partitions. If that fails, as after a leader change, Refresh
-// reads the whole cluster again.
-func (r Reader) Refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+// Refresh returns a copy of an earlier snapshot, with new log ends for the given partitions. If these can't be read, as after a leader
+// change, Refresh reads the whole cluster again.
+func (r Reader) Refresh(ctx context.Context, was Snapshot, keys []partkey.Key) (Snapshot, error) {
 	if now, err := r.refresh(ctx, was, keys); err == nil {
 		return now, nil
 	}
 	return r.Read(ctx)
 }
 
-func (r Reader) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+func (r Reader) refresh(ctx context.Context, was Snapshot, keys []partkey.Key) (Snapshot, error) {
 	var stable ask.ListedOffsets
 	var listing sync.WaitGroup
 	if r.Stable {
 		listing.Go(func() { stable = was.Topics.Fenced().Offsets(ctx, logread.Stable, keys) })
 	}
-	now := Cluster{At: time.Now(), Of: maps.Clone(was.Of), Topics: was.Topics}
+	now := Snapshot{At: time.Now(), Of: maps.Clone(was.Of), Topics: was.Topics}
 	err := now.readLogs(ctx, keys)
 	listing.Wait()
 	if err == nil && r.Stable {
@@ -147,7 +147,7 @@ func (r Reader) refresh(ctx context.Context, was Cluster, keys []partkey.Key) (C
 
 // Renew is like Refresh, but also lists all topics again. It reads the whole cluster again if a wanted topic was created or deleted, or has
 // got more partitions.
-func (r Reader) Renew(ctx context.Context, was Cluster, keys []partkey.Key) (Cluster, error) {
+func (r Reader) Renew(ctx context.Context, was Snapshot, keys []partkey.Key) (Snapshot, error) {
 	var all *ask.Snapshot
 	var unlisted error
 	var listing sync.WaitGroup
@@ -181,7 +181,7 @@ func SameTopic(was, now *ask.Snapshot, name string) bool {
 	return bothListed && a.ID == b.ID && len(a.Partitions) == len(b.Partitions)
 }
 
-func (e Cluster) readLogs(ctx context.Context, keys []partkey.Key) error {
+func (e Snapshot) readLogs(ctx context.Context, keys []partkey.Key) error {
 	log := e.Topics.Fenced().Offsets(ctx, logread.LogEnd, keys)
 	if err := log.Err(); err != nil {
 		return err

@@ -19,8 +19,8 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 	c := h.Cluster
 	d.register(ctx, h)
 	d.awaitWaveState(ctx, h)
-	if d.front != nil && h == cmp.Or(d.halves[:]...) {
-		// this is the ledger that a front obeys while the clients are on the first cluster
+	if d.front != nil && h == cmp.Or(d.routers[:]...) {
+		// While the clients are on the first cluster, the front obeys h's ledger.
 		d.registerWithSiblings(ctx, h)
 	}
 	d.registered[c].Store(ctx.Err() == nil)
@@ -45,15 +45,15 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 		case e.By == c:
 			ack = e.ack // The front obeys this ledger.
 		case st.Settled() && e.Step == epoch.SwitchSettled && e.At == d.inUse():
-			// The front obeys the other ledger. But no switch is under way, and the front passes clients to the cluster in use, so this
-			// ledger's state is in effect too.
+			// The front obeys the other ledger. But no switch is under way, and the front passes clients to the cluster in use. So the
+			// state in this ledger is in effect too, and can be acknowledged.
 			ack = e.ack
 			ack.Seq = st.Seq
 		}
 
 		// A front acknowledges FENCED only when the brokers have handled all writes that it has passed on. Holdup names a client whose
-		// writes delay that acknowledgement, so that the operator learns which client a switch waits for, or would wait for. An existing
-		// Error in ack says why the instance can't take part, and must not be overwritten.
+		// writes delay that acknowledgement, or would delay it, so that the operator can be shown that client. An existing Error in ack
+		// says why the instance can't take part, and must not be overwritten.
 		toStore := ack
 		fencing := st.Step == epoch.SwitchFenced && ack.Seq < st.Seq
 		takesPart := d.front != nil && ack.Error == ""
@@ -70,8 +70,8 @@ func (d *driver) acknowledge(ctx context.Context, h *routing.Service) {
 			with = append(with, members)
 		}
 
-		// No switch waits for an acknowledgement of HELD, so none is written. The acknowledgement is compared with the ledger's, so that it
-		// is written again if a delayed write has replaced it.
+		// No switch waits for an acknowledgement of HELD, so none is written. Any other acknowledgement is written whenever it differs from
+		// the one in the ledger. That also repairs an entry that a delayed write has replaced.
 		if st.Step != epoch.SwitchHeld && (members != nil || h.View.SwitchAcks(d.mirror)[d.ID] != toStore) {
 			if storeAck(ctx, h, d.mirror, toStore, with...) == nil {
 				lastReport = nextReport
@@ -89,8 +89,9 @@ func storeAck(ctx context.Context, h *routing.Service, mirror string, ack ledger
 	return h.Writer.PutSwitchAck(ctx, mirror, h.ID, ack, with...)
 }
 
-// register announces a front in the ledger before the front opens. A switch that has missed the registration must have been stored before
-// it. So when this instance has read its registration back, it has also read that switch (W6).
+// register stores in the ledger that this instance has a front, before the front opens. A switch waits for every registered front, unless
+// the switch was stored before the registration. In that case, this instance has read the switch by the time it has read its own
+// registration back (W6).
 func (d *driver) register(ctx context.Context, h *routing.Service) {
 	h.View.Until(ctx, func() bool { return h.View.Instance(d.ID) != nil }) // `lockstep forget` finds only instances that have an entry
 	for d.front != nil {
@@ -102,12 +103,12 @@ func (d *driver) register(ctx context.Context, h *routing.Service) {
 	}
 }
 
-// awaitWaveState waits until a new wave has a switch state of its own in the ledger. The wave begins with the state of its mirror, because
-// it takes over some of the mirror's clients.
+// awaitWaveState gives a new wave a switch state of its own in the ledger, and retries until that state exists. The wave begins with the
+// state of its mirror, because it takes over some of the mirror's clients.
 func (d *driver) awaitWaveState(ctx context.Context, h *routing.Service) {
 	sel := h.Selection(d.mirror)
-	// The wave's note and this instance's acknowledgement are in the same ledger partition. So once the instance has read its
-	// acknowledgement back, it has also read the wave's note, if one exists.
+	// The ledger entry that records the wave is in the same ledger partition as this instance's acknowledgement. So once the instance has
+	// read its acknowledgement back, it has also read the wave's entry, if one exists.
 	for registered := d.front != nil; h.IsWave(d.mirror) && ctx.Err() == nil; backoff.Sleep(ctx, switchover.RetryPause/10) {
 		registered = registered || storeAck(ctx, h, d.mirror, ledger.SwitchAck{}) == nil
 		if !registered {
@@ -126,8 +127,9 @@ func (d *driver) awaitWaveState(ctx context.Context, h *routing.Service) {
 	}
 }
 
-// registerWithSiblings registers this instance for the switches of the source's other mirrors and waves, so that the front has their states
-// before it opens. A switch that doesn't wait for this instance was stored before the registration, and is read together with it (W6).
+// registerWithSiblings registers this instance for the switches of the source's other mirrors and waves, so that the front has read their
+// states before it opens. Such a switch waits for this instance, unless the switch was stored before the registration. In that case, the
+// instance reads the switch when it reads its registration back (W6).
 func (d *driver) registerWithSiblings(ctx context.Context, h *routing.Service) {
 	for _, name := range h.Siblings(d.mirror) {
 		for _, registered := h.View.SwitchAcks(name)[d.ID]; !registered && ctx.Err() == nil; {

@@ -41,13 +41,15 @@ type driver struct {
 	writes             writeTracker
 }
 
-// appliedDecision is the behaviour that a front has put into effect for the current state of a switch, such as passing clients to one
-// cluster or making them wait. It includes the acknowledgement to store in the ledger.
+// appliedDecision describes what a front is doing in the current state of a switch, such as passing clients to one cluster or making them
+// wait. It includes the acknowledgement of that state, which the instance stores in the ledger.
 type appliedDecision struct {
 	sites.Decision
-	ack        ledger.SwitchAck
-	touched    *ledger.Touched // the topics written to since ARMED; nil unless their tracking has ended at this FENCED
-	everOpened bool            // the front has been open, most recently to the cluster At
+	ack ledger.SwitchAck
+	// touched has the topics that clients have written to since ARMED. It is set only for the state FENCED, and only if the writes were
+	// tracked.
+	touched    *ledger.Touched
+	everOpened bool // the front has been open, most recently to the cluster At
 }
 
 func (e *appliedDecision) serves(c sites.Cluster) bool {
@@ -78,7 +80,7 @@ func (d *driver) run(ctx context.Context) {
 		wg.Go(func() {
 			if h.AwaitLedger(ctx) {
 				d.wake()
-				d.attend(ctx, d, d.halves[h.Cluster])
+				d.attend(ctx, d, d.routers[h.Cluster])
 			}
 		})
 	}
@@ -89,8 +91,8 @@ func (d *driver) run(ctx context.Context) {
 	d.followLedgers(ctx)
 }
 
-// facts gathers the input for the front's decision from the ledgers. For each cluster, worked is the last time at which the front passed
-// clients to it and could read its ledger. facts updates worked.
+// facts gathers the input for the front's decision from the ledgers. The argument worked has, for each cluster, when the front last passed
+// clients to that cluster and could read its ledger. facts updates these times.
 func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	f := sites.Facts{SourceOverride: d.sourceOverride(d.mirror)}
 	for h := range d.Ledgers {
@@ -116,8 +118,8 @@ func (d *driver) facts(worked *[2]time.Time) sites.Facts {
 	return f
 }
 
-// usedLately reports whether cluster c has had clients recently. If not, a front that can't read the other cluster's ledger stays shut,
-// because it may have missed a failover and would send the clients back to old data (W24). st is the switch's state in c's own ledger.
+// usedLately reports whether cluster c has had clients recently. If not, a front that can't read the other cluster's ledger stays shut. The
+// front may have missed a failover, and would then send the clients back to old data (W24). st is the switch's state in c's own ledger.
 func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch) bool {
 	recent := func(t time.Time) bool { return time.Since(t).Abs() < timing.RecentUseLimit }
 	switch {
@@ -127,8 +129,8 @@ func (d *driver) usedLately(c sites.Cluster, worked time.Time, st ledger.Switch)
 		return true // Some front has recently stored in the cluster's ledger that it passes clients to the cluster.
 	}
 
-	// A switch may have just moved the clients to c, before any front could store that. In a ledger's states, the destination is the
-	// ledger's own cluster.
+	// A switch may have just moved the clients to c, so that no front has stored yet that it serves c. In the states of c's ledger,
+	// SideDestination means c.
 	return st.Side == epoch.SideDestination && recent(st.At)
 }
 
@@ -177,8 +179,8 @@ func (d *driver) apply(ctx context.Context, c sites.Decision) {
 			d.o.Logger.Info("switch", "mirror", d.mirror, "state", st.State(), "attempt", st.Attempt, "clients_on", d.Name(c.At))
 		}
 
-		// Outdated restart files must be removed before the acknowledgement. Otherwise such a file could open the front to the source after
-		// a restart, although the clients have moved.
+		// A restart file lets a front open to the source after a restart, without reading the ledger. Outdated files must be removed before
+		// the acknowledgement. Otherwise the front could open to the source although the clients have moved.
 		keepsRestartFile = d.removeOutdatedFiles(ctx, c)
 		d.second.SetRules()
 	}
@@ -283,9 +285,10 @@ func (d *driver) fence(ctx context.Context, c sites.Decision) error {
 	}
 
 	// The fronts of the source's other mirrors and waves stay open, so they must refuse the topics and groups that move (W30).
-	if len(d.halves[c.By].Siblings(d.mirror)) > 0 {
+	if len(d.routers[c.By].Siblings(d.mirror)) > 0 {
 		seq := d.Stored(d.mirror, sites.First).LeaderSeq
-		if c.By == sites.First { // the rules for refusing requests are derived from the second cluster's ledger
+		if c.By == sites.First {
+			// the rules for refusing requests come from the second cluster's ledger, so wait until it has this state
 			d.second.View.UntilSwitch(ctx, func() bool { return d.Stored(d.mirror, sites.Second).Seq >= seq })
 			d.second.SetRules()
 		}
@@ -314,9 +317,9 @@ func (d *driver) abandon(ctx context.Context) {
 	}
 }
 
-// awaitFailover waits up to a second until this instance has read the partitions' states and checkpoints that result from the switch. These
-// entries are in other ledger partitions than the switch's decision, so they can arrive later. Clients that were let through earlier would
-// have to retry. h may be nil.
+// awaitFailover waits up to a second until this instance has read the partitions' new states and last copy positions from the ledger. These
+// entries are in other ledger partitions than the switch's state, so they can arrive later. Without them, the clients' first requests would
+// have to be retried. h may be nil.
 func (d *driver) awaitFailover(ctx context.Context, h *switchover.ClusterPart) {
 	if h == nil {
 		return
@@ -325,7 +328,8 @@ func (d *driver) awaitFailover(ctx context.Context, h *switchover.ClusterPart) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	h.View.Until(ctx, func() bool {
-		sourceEnds, _ := completenote.SourceEndsNote.Shared(h.View, d.mirror) // without the note, the wait at worst lasts until its timeout
+		// without this entry, the wait at worst lasts until its timeout
+		sourceEnds, _ := completenote.SourceEndsNote.Shared(h.View, d.mirror)
 		topics := maps.Keys(h.View.Topics())
 		if sourceEnds != nil && sourceEnds.ReadBeforeFence && sourceEnds.Seq+2 >= h.State(d.mirror).Seq {
 			// sourceEnds was written in the state FENCED. Only HELD and POINTED follow FENCED, so a sequence number within 2 shows that the
@@ -339,7 +343,8 @@ func (d *driver) awaitFailover(ctx context.Context, h *switchover.ClusterPart) {
 				return !p.Stopped()
 			}
 
-			// The partition fails over only after the clients have moved, so wait only for its last checkpoint.
+			// The partition fails over only after the clients have moved. So wait only until the ledger shows that the copy has reached the
+			// source's end.
 			end, _ := sourceEnds.End(p.Topic, p.Partition)
 			return p.Position() < end
 		})

@@ -8,17 +8,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// lastMemberReport identifies the last list of group members that a front has reported to a switch, which needs the members to create their
-// seats. The front reports at each ARMED that only the other cluster's ledger has, and at FENCED. Clients wait during the report at FENCED,
-// so that report has only the changes since the last one.
+// lastMemberReport identifies the list of group members that a front has last reported to a switch. The switch needs the members to create
+// their seats on the other cluster.
+//
+// The front reports when the other cluster's ledger shows ARMED, and again at FENCED. Clients wait during the report at FENCED, so that
+// report has only the changes since the last one.
 type lastMemberReport struct {
 	report  ledger.MemberReport // the last report, without its members
 	version int64               // the version of the member table at the last report
 }
 
-// memberReport returns the note with the group members that the front must now store in cluster c's ledger, or nil. The switch needs the
-// members to create their seats. The second result replaces last once the note is stored. acked is the sequence number of the state that
-// the front acknowledges together with the note.
+// memberReport returns the list of group members that the front must now store in cluster c's ledger, or nil. The switch needs the members
+// to create their seats. Once the list is stored, the caller replaces last with the second result. acked is the sequence number of the
+// state that the front acknowledges in the same write.
 func (d *driver) memberReport(last lastMemberReport, c sites.Cluster, acked int64) (*ledger.Note, lastMemberReport) {
 	if d.front == nil {
 		return nil, last

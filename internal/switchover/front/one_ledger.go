@@ -15,17 +15,18 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/routing"
 )
 
-// With one ledger, an instance that starts while the destination is down can't read which cluster the clients use. The source can't tell
-// either. Even a Lockstep in front of the source can't, because a switch from a lost source doesn't wait for that Lockstep. So a front
-// opens only if the instance's previous process has left a restart file (restart_file.go), or if an operator orders it.
+// With one ledger, an instance that starts while the destination is down can't read which cluster the clients use. The source doesn't have
+// that information either. Even a Lockstep in front of the source may be outdated, because a switch from a lost source doesn't wait for
+// that Lockstep. So a front opens only if the instance's previous process has left a restart file (restart_file.go), or if an operator
+// orders it.
 
-// oneLedger implements the fronts' rules for an installation in which only the destination has a ledger, because Lockstep only reads from
-// the source.
+// oneLedger decides when the fronts open and shut in an installation where only the destination has a ledger. Lockstep only reads from the
+// source of such an installation.
 type oneLedger struct{ s *Service }
 
 // WithOneLedger returns a service for an installation whose source has no ledger. The service does nothing until Run is called.
-func WithOneLedger(halves [2]*routing.Service, o Options) *Service {
-	return newService(halves, o, func(s *Service) rules { return oneLedger{s} })
+func WithOneLedger(routers [2]*routing.Service, o Options) *Service {
+	return newService(routers, o, func(s *Service) rules { return oneLedger{s} })
 }
 
 // Driven also returns the mirrors and waves for which this instance has no front, because the instance's other listeners may pass on writes
@@ -55,8 +56,8 @@ func (s *Service) overrideToSource(mirror string, raise int32) {
 	}
 }
 
-// doWithoutLedger returns when the ledger has been read. Until then, it opens each front whose restart file shows that the clients are on
-// the source. For the other fronts, it logs the command that opens them.
+// doWithoutLedger returns when the ledger has been read. Until then, it opens each front for which the instance's previous process has
+// recorded in a file that the clients are on the source. For the other fronts, it logs the command that opens them.
 func (r oneLedger) doWithoutLedger(ctx context.Context) {
 	s := r.s
 	files := map[string]restartFile{}

@@ -18,10 +18,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/timing"
 )
 
-// No switch gets past ARMED without the acknowledgement of every registered front (W6). Suppose that an instance is still registered, and
-// has acknowledged no switch since the clients were on the source. The instance then knows without the ledger that they are still there. A
-// restart file keeps that knowledge over a restart. The instance removes the file before it acknowledges a switch, and before it
-// deregisters.
+// No switch gets past ARMED without the acknowledgement of every registered front (W6). So clients that were on the source are still there
+// as long as an instance stays registered and acknowledges no switch. That instance needs no ledger to be sure of this. A restart file
+// keeps that knowledge over a restart. The instance removes the file before it acknowledges a switch, and before it deregisters.
 //
 // `lockstep forget` also ends a registration, once the operator has made sure that the instance has ended. So the file is valid only for a
 // process that starts within [timing.RestartFileTTL] after the previous process.
@@ -42,20 +41,20 @@ func (s *Service) restartFilePath(mirror string) string {
 	return filepath.Join(s.o.Dir, fmt.Sprintf("front-%.16x", sha256.Sum256([]byte(s.ID+"/"+mirror))))
 }
 
-// removeOutdatedFiles removes the restart files that contradict the decision c, which the front is about to apply. It retries until they
-// are gone. It reports whether c allows a restart file, so that the front could apply c after a restart without the ledger.
+// removeOutdatedFiles removes the restart files that contradict the decision c, which the front is about to apply. It retries until the
+// files are gone. It reports whether the front may keep a file, and so may apply c after a restart without reading the ledger.
 func (d *driver) removeOutdatedFiles(ctx context.Context, c sites.Decision) (keep bool) {
 	if d.o.Dir == "" {
 		return false
 	}
-	stay, err := d.second.TxnNotes(d.mirror).Snapshot(epoch.SideSource)
+	txnSnapshot, err := d.second.TxnNotes(d.mirror).Snapshot(epoch.SideSource)
 	// A file can only say that no switch is under way, and that the clients are on the source, which is sites.First.
 	atRestOnSource := c.Step == epoch.SwitchSettled && c.At == sites.First
 	keep = err == nil && d.front != nil && atRestOnSource
-	// stay lists the transactional ids of a switch back to the source. If one of these producers has come back (Client), the front needs
-	// that ledger entry, and must not open without the ledger.
-	if stay != nil {
-		for _, p := range stay.IDs {
+	// txnSnapshot is the ledger entry that lists the transactional ids of a switch back to the source. If one of these producers has come
+	// back to the source (Client is set), the front needs that entry. The front then must not open without the ledger.
+	if txnSnapshot != nil {
+		for _, p := range txnSnapshot.IDs {
 			keep = keep && p.Client == nil
 		}
 	}
@@ -90,10 +89,11 @@ func (s *Service) removeRestartFiles(ctx context.Context, mirror string, keepOwn
 	}
 	defer s.restartFileLock.Release()
 	for _, name := range append(s.second.Siblings(mirror), mirror) {
-		// Siblings are the other mirrors and waves of the same source. SiblingsIdle is false once a sibling of name leaves the source. The
-		// front of name must then refuse the topics and groups that have moved, and only the ledger lists them.
-		ownIsVoid := name == mirror && !keepOwn
-		if ownIsVoid || !s.second.SiblingsIdle(name) {
+		// Siblings are the other mirrors and waves of the same source. SiblingsIdle is false if one of them has left the source, or is
+		// being switched. This front must then refuse the topics and groups that move, and only the ledger lists them. So its restart file
+		// must be removed.
+		ownIsInvalid := name == mirror && !keepOwn
+		if ownIsInvalid || !s.second.SiblingsIdle(name) {
 			err = errors.Join(err, s.removeRestartFile(name))
 		}
 	}

@@ -20,8 +20,8 @@ import (
 // Options configures a [Service], which opens and shuts an instance's fronts during switches.
 type Options struct {
 	Logger *slog.Logger
-	// Dir is a folder that outlasts the process, for the restart files (restart_file.go). It may be "". If Dir is set, a call of
-	// StayRegistered must keep the instance from deregistering when it shuts down.
+	// Dir is a folder that outlasts the process, or "". The instance records there that the clients are on the source (restart_file.go). If
+	// Dir is set, a call of StayRegistered must keep the instance from deregistering when it shuts down.
 	Dir            string
 	StayRegistered func()
 	// WatchWrites begins to collect the topics that this instance's clients change on a cluster. The function that it returns ends the
@@ -32,13 +32,14 @@ type Options struct {
 	Passed func(context.Context, epoch.Side) (ledger.Passed, error)
 }
 
-// rules is the part of the fronts' behaviour that differs between an installation with one ledger and an installation with two.
+// rules is the interface for opening and shutting the fronts where installations differ. One implementation is for an installation with one
+// ledger, and the other for an installation with two.
 type rules interface {
-	// Driven returns the mirrors and waves that need a driver, sorted.
+	// Driven returns the sorted names of the mirrors and waves whose switches this instance takes part in.
 	Driven() []string
 	decide(sites.Facts) sites.Decision
-	// attend does a driver's work in one ledger, once that ledger has been read. refuses reports whether the instance declines to take part
-	// in the switch that has the given state.
+	// attend takes part in a mirror's switches in one ledger, once that ledger has been read. refuses reports whether the instance declines
+	// to take part in the switch that has the given state.
 	attend(context.Context, *driver, *routing.Service)
 	refuses(ledger.Switch) bool
 	splitOffWave(ctx context.Context, h *routing.Service, wave, mirror string) error
@@ -53,21 +54,21 @@ type rules interface {
 type Service struct {
 	*switchover.ClusterPair
 	rules
-	o      Options
-	halves [2]*routing.Service
-	second *routing.Service
+	o       Options
+	routers [2]*routing.Service
+	second  *routing.Service
 
 	drivers atomic.Pointer[[]*driver] // the whole mirror's driver comes first; only Run replaces the list
-	// allNames has the names of the drivers, and of the waves that only a ledger lists. Those waves are included because the clients'
-	// location must not depend on one instance's configuration file.
+	// allNames has the names of the mirrors and waves that have a driver, and of the waves that only a ledger lists. The latter are
+	// included because the clients' location must not depend on one instance's configuration file.
 	allNames        atomic.Pointer[[]string]
 	ledgerWasRead   bool         // the second cluster's ledger had been read at the last updateDrivers
 	sourceOverrides sync.Map     // maps a mirror's name to its [sites.Facts].SourceOverride
 	restartFileLock ctxsync.Lock // serialises the changes of the restart files
 }
 
-func newService(halves [2]*routing.Service, o Options, under func(*Service) rules) *Service {
-	s := &Service{ClusterPair: halves[sites.Second].ClusterPair, o: o, halves: halves, second: halves[sites.Second]}
+func newService(routers [2]*routing.Service, o Options, under func(*Service) rules) *Service {
+	s := &Service{ClusterPair: routers[sites.Second].ClusterPair, o: o, routers: routers, second: routers[sites.Second]}
 	s.rules = under(s)
 	s.drivers.Store(new([]*driver))
 	s.updateDrivers()
@@ -111,7 +112,7 @@ func (s *Service) updateDrivers() (all []*driver) {
 		d := s.driver(name)
 		if isWave := s.second.IsWave(name); d == nil || d.front != fronts[name] || d.wave != isWave {
 			d = newDriver(s, name, fronts[name], isWave)
-			// the ledger had no state for this switch at the previous update
+			// The ledger had been read at the previous update, and this instance then had no switch of this name to take part in.
 			d.writes.sawNoSwitch = read && d.front == nil && s.driver(name) == nil
 		}
 		all = append(all, d)
@@ -150,8 +151,8 @@ func (s *Service) IsOpen(name string) bool {
 	return d != nil && d.open.Load()
 }
 
-// changeWaiter returns a function that waits until the state of any switch has changed since the call of changeWaiter, until wakeUp fires,
-// or until RetryPause has passed. That function returns false if ctx has ended.
+// changeWaiter returns a function that waits for the next change of any switch's state, counted from the call of changeWaiter. That
+// function also returns when wakeUp fires, or after RetryPause. Its result is false if ctx has ended.
 func (s *Service) changeWaiter(ctx context.Context, wakeUp <-chan struct{}) func() bool {
 	var changed [2]<-chan struct{}
 	for h := range s.Ledgers {

@@ -15,13 +15,13 @@ import (
 
 // This file reports the status of an installation at two sites.
 
-// idleLostSwitchNote holds the newest `switch --lost` that has moved no client. Such a switch is identified by the sequence number of the
+// noMoveSwitchNote holds the newest `switch --lost` that has moved no client. Such a switch is identified by the sequence number of the
 // state that it has stored.
-var idleLostSwitchNote = ledger.Declare[idleLostSwitch]("switch-stayed", ledger.PerMirror, "14f2fcff")
+var noMoveSwitchNote = ledger.Declare[noMoveSwitch]("switch-stayed", ledger.PerMirror, "14f2fcff")
 
-// idleLostSwitch is the ledger note that records a `switch --lost` which moved no client, because the clients were on that cluster already.
-// It keeps the status from reporting that command as a failover.
-type idleLostSwitch struct {
+// noMoveSwitch is the ledger entry for a `switch --lost` that moved no client, because the clients were on the target cluster already. The
+// entry keeps the status from reporting that command as a failover.
+type noMoveSwitch struct {
 	Seq   int64 `json:"claim"`
 	Moved int64 `json:"moved,omitempty"` // the last earlier `switch --lost` that may have moved clients
 }
@@ -87,8 +87,9 @@ func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 			return true // Nothing has been mirrored into the partition on c yet.
 		}
 
-		// The partition's newest command carries the sequence number of the switch state that gave it, or 0 if an operator gave it. A
-		// number up to Keep is from before the clients left, so the partition stays STOPPED until an operator fails it back.
+		// Mark is the sequence number of the switch state in which the partition's newest command was given, or 0 for an operator's
+		// command. A number up to st.Keep means that the command is from before the clients left c. The partition then stays STOPPED until
+		// an operator fails it back.
 		return onC.Record != nil && onC.Stopped() && onC.Mark() <= st.Keep
 	})
 }
@@ -96,8 +97,8 @@ func (d *driver) awaitsFailback(c sites.Cluster, st epoch.Switch) bool {
 // lastMove returns the sequence number of the newest `switch --lost` in c's ledger that may have moved clients, or 0. newest is the number
 // of the newest `switch --lost`, whether or not it moved clients.
 func (s *Service) lastMove(c sites.Cluster, newest int64) int64 {
-	if n, _ := idleLostSwitchNote.Value(s.Halves[c].View, s.Whole); n.Seq == newest {
-		// without the note, every such switch may have moved clients
+	if n, _ := noMoveSwitchNote.Value(s.Halves[c].View, s.Whole); n.Seq == newest {
+		// If the entry is missing, every `switch --lost` counts as one that may have moved clients.
 		return n.Moved
 	}
 	return newest
@@ -109,7 +110,7 @@ func (s *Service) NoMoveNote(c sites.Cluster, seq, before int64) *ledger.Note {
 	if s.driver(s.Whole).applied.Load().Shut != "" {
 		return nil
 	}
-	return idleLostSwitchNote.New(s.Whole, idleLostSwitch{seq, s.lastMove(c, before)})
+	return noMoveSwitchNote.New(s.Whole, noMoveSwitch{seq, s.lastMove(c, before)})
 }
 
 // servedNote holds when a front last passed clients to the ledger's own cluster.

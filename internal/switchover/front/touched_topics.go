@@ -6,8 +6,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/sites"
 )
 
-// writeTracker collects the topics that this instance's clients write to from a switch's state ARMED until FENCED is in effect. While
-// clients wait, the switch can then skip the topics that were completely copied earlier and have not been written to since (W36).
+// writeTracker collects the topics that this instance's clients write to during a switch, from ARMED until FENCED is in effect. A topic
+// that was completely copied earlier, and is not among them, needs no further check while clients wait (W36).
 type writeTracker struct {
 	// sawNoSwitch means that no switch was under way in the last state that this process read. A process that starts during a switch
 	// doesn't know which writes the previous process has passed on.
@@ -16,8 +16,9 @@ type writeTracker struct {
 	end         func() ledger.Touched // ends the tracking; nil while nothing is tracked
 }
 
-// update begins or ends the tracking for the front's new decision c, which is in effect but not yet acknowledged. If c is the FENCED that
-// ends the tracking, update returns the topics that were written to. Otherwise it returns nil. begin starts the tracking, and may be nil.
+// update begins or ends the tracking of writes for the front's new decision c, which is in effect but not yet acknowledged. If c is the
+// state FENCED that directly follows the tracked ARMED, update returns the topics that were written to. Otherwise it returns nil. begin
+// starts the tracking, and may be nil.
 func (w *writeTracker) update(c sites.Decision, begin func(epoch.Side) func() ledger.Touched) *ledger.Touched {
 	// A front doesn't know the switch's state if it is shut, or if it has opened without a ledger after a restart.
 	known := c.Shut == "" && !c.WithoutLedger

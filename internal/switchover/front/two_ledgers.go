@@ -18,13 +18,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// twoLedgers implements the fronts' rules for an installation at two sites, in which each cluster has a ledger.
+// twoLedgers decides when the fronts open and shut in an installation at two sites, where each cluster has a ledger.
 type twoLedgers struct{ s *Service }
 
 // WithTwoLedgers returns a service for an installation at two sites. The service does nothing until Run is called.
-func WithTwoLedgers(halves [2]*routing.Service, o Options) *Service {
+func WithTwoLedgers(routers [2]*routing.Service, o Options) *Service {
 	o.Dir = "" // a front reads the ledger of the cluster that it serves, so it needs no restart file
-	return newService(halves, o, func(s *Service) rules { return twoLedgers{s} })
+	return newService(routers, o, func(s *Service) rules { return twoLedgers{s} })
 }
 
 func (r twoLedgers) Driven() []string                  { return slices.Sorted(maps.Keys(r.s.second.AllFronts())) }
@@ -38,14 +38,15 @@ func (r twoLedgers) warnIfShut(ctx context.Context, mirror string, c sites.Decis
 	}
 }
 
-// refuses is true for a planned switch whose state is an original in this ledger, and not a copy. A switch of this installation waits for
-// acknowledgements only in the ledger that has the copies. A switch that waits for them in this ledger could not control the front.
+// refuses is true for a planned switch that waits for acknowledgements in the wrong ledger. A switch stores its states in one ledger, and
+// copies them to the other ledger with Leader set. A switch of this installation waits only in the ledger with the copies. A switch that
+// waits in the ledger with the originals could not control the front.
 func (twoLedgers) refuses(st ledger.Switch) bool { return !st.Settled() && !st.Lost && st.Leader == "" }
 
 func (twoLedgers) attend(ctx context.Context, d *driver, h *routing.Service) {
-	var agreeing sync.WaitGroup
-	defer agreeing.Wait()
-	agreeing.Go(func() { d.copyDecisions(ctx, h.Cluster) })
+	var copying sync.WaitGroup
+	defer copying.Wait()
+	copying.Go(func() { d.copyDecisions(ctx, h.Cluster) })
 	d.acknowledge(ctx, h)
 }
 
@@ -57,7 +58,7 @@ func (twoLedgers) splitOffWave(ctx context.Context, h *routing.Service, wave, mi
 	_ = h.Halves[h.Cluster.Other()].View.WaitReady(brief)
 	cancel()
 	switch {
-	case !h.Inherits(wave, h.Cluster): // the wave's state in the other ledger applies
+	case !h.Inherits(wave, h.Cluster): // the wave has its own state in the other ledger, so it must not inherit the mirror's
 		return h.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 	case h.State(mirror).Seq == 0:
 		return ledger.ErrOvertaken // the mirror's first state is about to be stored
@@ -72,7 +73,8 @@ func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 	var suspectedAt time.Time
 	for more := true; more; {
 		wait := d.changeWaiter(ctx, nil)
-		// stateToCopy doesn't wait for the ledgers to be read to their ends, so it must come after these two calls
+		// stateToCopy uses the ledgers as far as they have been read. It must come after these two calls, so that its result includes the
+		// reads that they report.
 		_, ownRead := d.Halves[c].View.SyncedSince(suspectedAt)
 		_, otherRead := d.Halves[c.Other()].View.SyncedSince(suspectedAt)
 		next, due, seemsLost := d.stateToCopy(c)
@@ -82,7 +84,7 @@ func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 		case seemsLost && suspectedAt.IsZero():
 			suspectedAt = time.Now() // This ledger seems to have lost states, but the instance's copy of it may only be lagging.
 		case seemsLost && (!ownRead || !otherRead):
-			// Wait until both ledgers have been read to their ends since the suspicion arose.
+			// Wait until both ledgers have been read to their ends since states first seemed to be lost.
 		default:
 			try, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 			err := d.Halves[c].Store(try, d.mirror, next)
@@ -93,7 +95,7 @@ func (d *driver) copyDecisions(ctx context.Context, c sites.Cluster) {
 			}
 		}
 
-		// This note shows a front that can't read the other ledger that this cluster has been in use recently (W24).
+		// Store when this cluster last had clients. A front that can't read the other ledger opens only if that time is recent (W24).
 		if e := d.applied.Load(); e.serves(c) && e.Step == epoch.SwitchSettled && time.Since(d.lastServed(c)) > timing.InUseNoteInterval {
 			try, cancel := context.WithTimeout(ctx, time.Second)
 			_ = d.Halves[c].Writer.PutNotes(try, servedNote.New(d.Whole, time.Now().UTC())) // the next round tries again
@@ -116,10 +118,10 @@ func (d *driver) stateToCopy(c sites.Cluster) (next ledger.Switch, due, seemsLos
 	case own.Err != nil || theirs.Err != nil:
 		return next, false, false // A state can't be read.
 	case !theirs.Settled():
-		// A switch is under way in the other ledger, and copies its states itself. Only the outcome is copied by this function.
+		// A switch is under way in the other ledger, and copies its own states. Only the final state of a switch is left for stateToCopy.
 		return next, false, false
 	case !d.HasOwnState(d.mirror, c):
-		// This ledger has no note of the wave yet. The wave must first inherit its mirror's state in this ledger.
+		// This ledger doesn't list the wave yet. The wave must first inherit its mirror's state in this ledger.
 		return next, false, false
 	case own.Seq == 0 && theirs.Seq == 0:
 		// Neither ledger has a state. The initial state says that the clients are on the first cluster of the configuration, and goes into

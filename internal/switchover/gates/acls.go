@@ -35,8 +35,8 @@ func (c *cluster) readACLs(ctx context.Context) (rules map[string]bool, err erro
 			Principal: a.Principal, Host: a.Host, Operation: a.Operation.String(), Permission: a.Permission.String(),
 		}
 		rules[rule.String()] = true
-		// An ACL for the operation All also counts as one ACL for each operation. The mirror splits such an ACL when it copies it, because
-		// it withholds the rights to write.
+		// An ACL for the operation All also counts as one ACL for each operation. The mirror copies such an ACL as separate ACLs, so that
+		// it can withhold the rights to write until a failover.
 		for op := kmsg.ACLOperationRead; a.Operation == kadm.OpAll && op <= kmsg.ACLOperationDescribeTokens; op++ {
 			rule.Operation = op.String()
 			rules[rule.String()] = true
@@ -138,7 +138,7 @@ func (s *checker) checkMissingACLs(ctx context.Context, f *findings, dstACLs map
 		if c := s.Config.ACLs; c.DryRun {
 			remedy = "set acls.dry_run to false"
 		} else if c.Enabled && c.WritesAtOnce {
-			no = f.refuseForNow // the lack is probably temporary, because a new topic often comes with new ACLs
+			no = f.refuseForNow // the ACLs are probably about to be copied, because a new topic often comes with new ACLs
 			remedy = fmt.Sprintf("wait up to %v for the copy, and then look for the reason in Lockstep's log", s.Config.MetadataRefresh)
 		}
 		no("the destination lacks "+some("ACL", missing), remedy)

@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// warnCatchUpSeconds is the time to catch up from which the gate warns.
+// warnCatchUpSeconds is a threshold for the time that the mirror needs to catch up. The gate warns if that time is at least this long.
 const warnCatchUpSeconds = 1
 
 // checkBacklog rates the mirror's lag by its size in bytes and by the rate of copying. far lists the partitions that are many offsets

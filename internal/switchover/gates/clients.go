@@ -16,8 +16,8 @@ import (
 // Several gates each read a part of what the clusters support, such as API versions and broker configs. When all these gates have finished,
 // package needs compares the clients' needs with the result.
 
-// ClientNeeds gives the gates what the fronts have observed about the clients' needs, such as API versions and logins. It also stores what
-// the gates have read about both clusters, for later use in the verdict.
+// ClientNeeds is the gates' access to what the fronts have observed clients using, such as API versions and logins. Through it, the gates
+// also store what both clusters support, for later use in the verdict.
 type ClientNeeds interface {
 	Input(mirror string) needs.Input
 	SetOffers(mirror string, o needs.Offers)
@@ -51,8 +51,9 @@ func (s *checker) checkSettings(ctx context.Context, f *findings) {
 	f.okText = s.offers.SettingsSummary()
 }
 
-// configReusePerTopic, multiplied by the number of topics, is how long periodic checks reuse the topics' configs, so that these checks stay
-// cheap. A check that an operator requests always reads the configs again, because the operator may just have changed one.
+// configReusePerTopic limits how long periodic checks reuse the topics' configs, which keeps these checks cheap. The limit is this duration
+// times the number of topics. A check that an operator requests always reads the configs again, because the operator may just have changed
+// one.
 const configReusePerTopic = 30 * time.Millisecond
 
 func (s *checker) checkSafety(ctx context.Context, f *findings) {
@@ -93,8 +94,8 @@ func (s *checker) countMembers(groups []groupmove.Group) {
 	}
 }
 
-// checkClientNeeds compares the clients' needs with what the clusters support, and adds each problem to the findings of the gate that it
-// belongs to.
+// checkClientNeeds compares the clients' needs with what the clusters support. It adds each problem to the gate that covers that kind of
+// need.
 func (s *checker) checkClientNeeds(gates []*findings) {
 	c := s.known
 	s.offers.Source.FillFrom(c.Source)

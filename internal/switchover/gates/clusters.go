@@ -130,7 +130,8 @@ func (s *checker) checkPorts(_ context.Context, f *findings) {
 			continue
 		}
 		for _, c := range []*cluster{s.dst, s.src} {
-			// The source is checked too, because clients can't reach a broker without a port now, nor after a switch back.
+			// The source is checked too. If one of its brokers has no port at the front, clients can't reach that broker now, or after a
+			// switch back.
 			var without []string
 			for _, b := range c.meta.Brokers {
 				if _, ok := l.BrokerPorts.Port(b.NodeID); !ok {

@@ -39,18 +39,18 @@ func (s *checker) createdAgain(deleted *deletenote.Deletion) bool {
 func (s *checker) checkDeletedTopics(f *findings) {
 	type kind struct{ again, follows, lost bool }
 	by := map[kind][]string{}
-	var unnoted []string
+	var unrecorded []string
 	for topic, o := range s.orphans {
 		if !o.Recreated && s.createdAgain(o) {
-			unnoted = append(unnoted, topic)
+			unrecorded = append(unrecorded, topic)
 			continue
 		}
 		after := s.Config.Topics.DeleteAfter.Std()
 		k := kind{again: o.Recreated, lost: o.Cause == deletenote.Disaster}
 
 		// follows means that the switch deletes the copy too, which requires topics.delete_after. The switch does so if that delay is over,
-		// or if a client has deleted the topic through a front. If the source has lost many topics at once (lost), that may be an accident,
-		// so the copy is kept because it may be the last one.
+		// or if a client has deleted the topic through a front. k.lost means that many topics have vanished from the source at once. That
+		// may be an accident, so the copy is kept as possibly the last one.
 		mayFollow := after > 0 && !k.lost
 		k.follows = mayFollow && (o.Cause == deletenote.ByClient || time.Since(o.At) >= after)
 		by[k] = append(by[k], topic)
@@ -58,8 +58,8 @@ func (s *checker) checkDeletedTopics(f *findings) {
 			f.replaced = append(f.replaced, topic)
 		}
 	}
-	if len(unnoted) > 0 { // the switch would otherwise notice the new topic only while clients wait
-		f.refuseForNow("the source has just created "+some("topic", unnoted)+" again", "check again in a moment")
+	if len(unrecorded) > 0 { // the switch would otherwise notice the new topic only while clients wait
+		f.refuseForNow("the source has just created "+some("topic", unrecorded)+" again", "check again in a moment")
 	}
 	for _, k := range []kind{{lost: true}, {lost: true, again: true}, {}, {again: true}, {follows: true}, {follows: true, again: true}} {
 		topics := by[k]

@@ -12,13 +12,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// shortFill is the longest estimated duration of the fills, on idle brokers, for which a switch waits instead of being refused.
+// shortFill is how long a switch is prepared to wait for unfinished fills. If the fills would take longer on idle brokers, the switch is
+// refused.
 const shortFill = 2 * time.Minute
 
 // SameOffsets returns the gate that checks whether the topics of a mirror with same_offsets can later be detached without a change of their
 // offsets. Before the switch, a topic that fails the check can still be copied again.
 func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
-	var filling, unfilled, mending, behind, tight []string
+	var filling, unfilled, awaitingRoom, behind, lowOnRoom []string
 	var left, most int64
 	kept := ""
 	for _, p := range view.All() {
@@ -35,12 +36,12 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			left = left + note.Target - note.Reached
 			most = max(most, note.Target-note.Reached)
 		case note == nil && p.Log.Open() == nil && p.Record.State == epoch.StateLogAlignment:
-			filling = append(filling, p.Topic) // the partition's fill may turn out too long for the time that clients wait
+			filling = append(filling, p.Topic) // the fill has not begun, and may take longer than clients can wait
 		case !known:
 		case !view.FilledForDetach(p.Topic):
 			unfilled = append(unfilled, p.Topic)
 		case note.AwaitsRoom(p.Log.Open(), lead):
-			mending = append(mending, p.Topic)
+			awaitingRoom = append(awaitingRoom, p.Topic)
 		case lead < 0 && deletenote.Of(view, p.Topic).CopyGone():
 			filling = append(filling, p.Topic) // the operator has just ordered a new copy of the topic
 		case lead < 0:
@@ -49,7 +50,7 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 				kept = "; Lockstep doesn't do that by itself for " + partitionName(p.Topic, p.Partition) + ", because " + note.NoRecopyReason
 			}
 		case note.LowOnRoom(lead):
-			tight = append(tight, p.Topic)
+			lowOnRoom = append(lowOnRoom, p.Topic)
 		}
 	}
 	f := findings{name: "same offsets"}
@@ -60,9 +61,9 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		f.refuse(some("topic", behind)+" had more holes than there was room for, so a detach would change the offsets",
 			recopy(behind)+" makes a new copy with room"+kept)
 	}
-	if len(mending) > 0 {
-		f.refuseForNow("Lockstep has yet to make room for the first holes in "+some("topic", mending),
-			"a switch waits for that; if it lasts, run "+recopy(mending))
+	if len(awaitingRoom) > 0 {
+		f.refuseForNow("Lockstep has yet to make room for the first holes in "+some("topic", awaitingRoom),
+			"a switch waits for that; if it lasts, run "+recopy(awaitingRoom))
 	}
 	if len(filling) > 0 {
 		progress := f.commands.Sprintf("%s shows the progress, or why there is none", problem.Run("status"))
@@ -77,8 +78,8 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		f.warn(someWithVerb("topic", unfilled, "was", "were")+" mirrored without same_offsets, so a detach would change the offsets",
 			f.commands.Sprintf("copy each again, as with %s", problem.Run("recopy --topic", slices.Min(unfilled))))
 	}
-	if len(tight) > 0 {
-		f.warn(someWithVerb("topic", tight, "has", "have")+" little room for holes left", "switch soon, because none is used up afterwards")
+	if len(lowOnRoom) > 0 {
+		f.warn(someWithVerb("topic", lowOnRoom, "has", "have")+" little room for holes left", "switch soon, because none is used up afterwards")
 	}
 	f.warnOfShiftedOffsets(view, mirror)
 	f.okText = "all topics can be detached without stopping their clients"

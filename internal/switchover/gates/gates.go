@@ -48,7 +48,7 @@ type Options struct {
 	Ledger    Ledger
 	Clients   ClientNeeds
 	Comparer  Comparer
-	// Orphan returns the ledger note about a topic that the source has deleted, or nil for any other topic. The field may be nil.
+	// Orphan returns the ledger's entry about a topic that the source has deleted, or nil for any other topic. The field may be nil.
 	Orphan func(topic string) *deletenote.Deletion
 	// Unfenced means that the clients have left the destination without a planned switch, so its topics may need an operator's failback.
 	Unfenced bool
@@ -66,7 +66,8 @@ type Options struct {
 // roundTimeout limits each of the two rounds in which the gates run: first the probes of the clusters, and then all other gates.
 const roundTimeout = 5 * time.Second
 
-// checker runs all gates of a mirror once. It holds the data that the gates share during that run, and has a method for each gate.
+// checker is one run of all checks before a mirror's switch (the gates). It holds the data that the gates share, and has a method for each
+// gate.
 type checker struct {
 	Options
 	src, dst *cluster
@@ -187,8 +188,8 @@ func (f *findings) warn(cause, remedy string) {
 	f.warnings = append(f.warnings, problem.Problem{Cause: cause, Remedy: remedy})
 }
 
-// requestFailed adds a warning that something is unknown because a request has failed. remedy is used only if the broker has refused the
-// request, because granting a right doesn't help against a timeout or a failed connection.
+// requestFailed adds a warning that something is unknown because a request has failed. The remedy usually suggests granting a right. It is
+// replaced after a timeout or a failed connection, where a right would not help.
 func (f *findings) requestFailed(what string, err error, remedy string) {
 	if f.timedOut() || kconn.Name(err) == "timeout" || errors.Is(err, kerr.RequestTimedOut) {
 		f.notKnown(what, fmt.Sprintf("it is not known %s, because the brokers did not answer within %v", what, roundTimeout),

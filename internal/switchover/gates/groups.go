@@ -131,19 +131,20 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 			starts.AddOffset(p.Topic, p.Partition, p.Record.Log.Start, -1)
 		}
 	}
-	moved, _ := s.activeGroups(ctx, s.dst) // checkMembers reports the error
+	dstActive, _ := s.activeGroups(ctx, s.dst) // checkMembers reports the error
 	copies := map[partkey.Key]*groupreport.Copies{}
 	copied := func(name string, o kadm.Offset) bool {
-		// Reports whether Lockstep itself has committed the offset. The switch can set such an offset back.
+		// copied reports whether Lockstep itself has committed the group's offset on the destination. The switch can set such an offset
+		// back.
 		k := partkey.Of(o.Topic, o.Partition)
 		if _, read := copies[k]; !read {
 			copies[k] = groupreport.ReadCopies(s.Ledger, o.Topic, o.Partition)
 		}
-		return copies[k].Has(name) && !groupmove.ContainsGroup(moved, name)
+		return copies[k].Has(name) && !groupmove.ContainsGroup(dstActive, name)
 	}
-	sharesHere, sharesThere := s.shareStarts(ctx, f, shares, copied)
-	maps.Copy(dstOffsets, sharesHere)
-	maps.Copy(srcOffsets, sharesThere)
+	dstShares, srcShares := s.shareStarts(ctx, f, shares, copied)
+	maps.Copy(dstOffsets, dstShares)
+	maps.Copy(srcOffsets, srcShares)
 	var absent, blocked []string
 	var skipping, ahead, early skippedRecords
 	for name, offsets := range srcOffsets {
@@ -157,25 +158,25 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 			if start := starts[o.Topic][o.Partition].At; 0 <= o.At && o.At < start && start == point.Offset(o.Partition) {
 				missed += start - o.At
 			}
-			h, committedHere := dstOffsets[name].Lookup(o.Topic, o.Partition)
+			h, committedOnDst := dstOffsets[name].Lookup(o.Topic, o.Partition)
 			n := h.At - max(o.At, starts[o.Topic][o.Partition].At)
 			// in a partition that is not mirrored, Lockstep never sets the group's offset back
 			_, mirrored := starts.Lookup(o.Topic, o.Partition)
 
 			// The destination has no offset for the group, or a lower offset than the source, so the switch must still commit one. The
 			// destination's brokers refuse that commit while the group has members on the destination.
-			lowerHere := !committedHere || n < 0
-			if mirrored && o.At >= 0 && lowerHere {
+			lowerOnDst := !committedOnDst || n < 0
+			if mirrored && o.At >= 0 && lowerOnDst {
 				behind = true
 			}
 
 			// A partition that the mirror has yet to set up can't have an offset on the destination.
-			lacks = lacks || (!committedHere && !s.isNewPartition(o.Topic, o.Partition))
+			lacks = lacks || (!committedOnDst && !s.isNewPartition(o.Topic, o.Partition))
 
 			// If the destination's offset is higher than the source's, consumers would skip the records in between after a switch. That
 			// doesn't apply to an offset that Lockstep itself has committed (copied), because the switch sets it back.
-			higherHere := committedHere && n > 0
-			if higherHere && mirrored && !copied(name, o) {
+			higherOnDst := committedOnDst && n > 0
+			if higherOnDst && mirrored && !copied(name, o) {
 				skipped += n
 			}
 		})
@@ -183,11 +184,11 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 			early.add(name, missed)
 		}
 		switch {
-		case skipped > 0 && groupmove.ContainsGroup(moved, name) && !groupmove.ContainsGroup(reading, name):
+		case skipped > 0 && groupmove.ContainsGroup(dstActive, name) && !groupmove.ContainsGroup(reading, name):
 			ahead.add(name, skipped)
 		case skipped > 0:
 			skipping.add(name, skipped)
-		case behind && groupmove.ContainsGroup(moved, name) && !groupmove.ContainsGroup(reading, name):
+		case behind && groupmove.ContainsGroup(dstActive, name) && !groupmove.ContainsGroup(reading, name):
 			// checkMembers reports the groups that have members on both clusters
 			blocked = append(blocked, quoted(name))
 		case lacks:
@@ -197,7 +198,7 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 	f.okText = "the offsets of " + plural.Of(len(srcOffsets), "group") + " are on the destination"
 	if skipping.records > 0 {
 		first := ""
-		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.ContainsGroup(moved, name) }) {
+		if slices.ContainsFunc(skipping.groups, func(name string) bool { return groupmove.ContainsGroup(dstActive, name) }) {
 			// the brokers refuse to rewind a group that has members
 			first = "end its members on the destination, and then "
 		}

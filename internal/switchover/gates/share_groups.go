@@ -28,14 +28,14 @@ func (s *checker) shareStarts(
 	if len(names) == 0 {
 		return nil, nil
 	}
-	var failedHere map[string]error
+	var dstFailed map[string]error
 	if s.dst.offer.Has(kmsg.AlterShareGroupOffsets) {
-		dstStarts, failedHere = groupmove.ShareStarts(ctx, s.Destination, names, s.Topic)
+		dstStarts, dstFailed = groupmove.ShareStarts(ctx, s.Destination, names, s.Topic)
 	}
 	srcStarts, failed := groupmove.ShareStarts(ctx, s.Source, names, s.Topic)
 	s.warnOfUnreadGroups(f, s.src, failed, "where the source has %s", "Describe")
-	s.warnOfUnreadGroups(f, s.dst, failedHere, "where the destination has %s", "Describe", "Read")
-	maps.DeleteFunc(srcStarts, func(name string, _ kadm.Offsets) bool { return failedHere[name] != nil })
+	s.warnOfUnreadGroups(f, s.dst, dstFailed, "where the destination has %s", "Describe", "Read")
+	maps.DeleteFunc(srcStarts, func(name string, _ kadm.Offsets) bool { return dstFailed[name] != nil })
 	if len(srcStarts) > 0 && !s.dst.offer.Has(kmsg.AlterShareGroupOffsets) {
 		names = slices.Collect(maps.Keys(srcStarts))
 		for i, name := range names {

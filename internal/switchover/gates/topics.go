@@ -37,8 +37,9 @@ func (s *checker) index() {
 			s.retried[t.Topic] = true
 			continue
 		}
-		// A re-created topic doesn't count as refused. The gates rate it by the ledger note about the deletion, and a switch waits for that
-		// note. Every instance refuses a re-created topic at once, but only the instance that owns the topic writes the note.
+		// A topic that the source has re-created doesn't count as refused. The gates use the ledger's entry about the deletion instead, and
+		// a switch waits for that entry. Every instance refuses a re-created topic at once, but only the instance that mirrors the topic
+		// writes the entry.
 		if t.Mirror == s.Mirror && t.State == string(epoch.StateFailed) && !t.Replaced {
 			s.refused[t.Topic] = t.Text
 		}
@@ -57,7 +58,8 @@ func (s *checker) isNewPartition(topic string, partition int32) bool {
 		return s.refused[topic] == "" && !s.retried[topic] && !s.mayNeedFailback(topic)
 	}
 	r := p.Record
-	if s.sourceTopicDeleted(r) { // the ledger entry belongs to an earlier topic of that name, which the switch would move
+	if s.sourceTopicDeleted(r) {
+		// the ledger entry belongs to an earlier topic of that name, so the switch would move the earlier topic
 		return false
 	}
 
@@ -81,9 +83,9 @@ func (s *checker) mayNeedFailback(topic string) bool {
 	return s.entries[partitionName(topic, 0)] == nil && s.dst.meta.Topics.Has(topic)
 }
 
-// sourceTopicDeleted reports whether a partition is FAILED because the source has deleted its topic, or is about to fail because the source
-// has re-created the topic. The mirror notices the deletion when it next lists the topics, and the gates then warn of it. r is the
-// partition's state in the ledger, or nil if that can't be read.
+// sourceTopicDeleted reports whether a partition is FAILED because the source has deleted its topic. It is also true if the source has
+// re-created the topic, so that the partition is about to fail. The mirror notices the deletion when it next lists the topics, and the
+// gates then warn of it. r is the partition's state in the ledger, or nil if that can't be read.
 func (s *checker) sourceTopicDeleted(r *ledger.PartitionState) bool {
 	switch {
 	case r == nil || r.State == epoch.StateStopped:
@@ -112,26 +114,26 @@ const maxNewPartitions = 100
 const forceRemedy = "add --force to switch without the missing records of such partitions"
 
 func (s *checker) checkPartitions(_ context.Context, f *findings) {
-	troubled := map[partitionProblem][]string{}
+	byProblem := map[partitionProblem][]string{}
 	topics := map[partitionProblem][]string{}
-	var arriving []string
-	note := func(topic string, partition int32, t partitionProblem) {
+	var newPartitions []string
+	classify := func(topic string, partition int32, t partitionProblem) {
 		switch {
 		case s.isNewPartition(topic, partition):
-			arriving = append(arriving, partitionName(topic, partition))
+			newPartitions = append(newPartitions, partitionName(topic, partition))
 		case t.state != "":
-			troubled[t] = append(troubled[t], partitionName(topic, partition))
+			byProblem[t] = append(byProblem[t], partitionName(topic, partition))
 			topics[t] = append(topics[t], topic)
 		}
 	}
 	for _, p := range s.parts {
-		note(p.Topic, p.Partition, s.problemOf(p))
+		classify(p.Topic, p.Partition, s.problemOf(p))
 	}
 	all := len(s.parts)
-	unconsented := map[string]bool{}
+	needsFailback := map[string]bool{}
 	for _, t := range s.Topics {
 		if t.Mirror == s.Mirror && t.Reason == "needs_failback" {
-			unconsented[t.Topic] = true
+			needsFailback[t.Topic] = true
 		}
 	}
 	s.src.meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
@@ -140,38 +142,38 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 			t := partitionProblem{state: refusedState, broken: true}
 			if s.retired[p.Topic] {
 				t = partitionProblem{state: "not mirrored since the failed-over copy was deleted", verb: "failback", broken: true}
-			} else if unconsented[p.Topic] {
+			} else if needsFailback[p.Topic] {
 				t = partitionProblem{state: awaitsFailback, broken: true}
 			} else if s.retried[p.Topic] || s.mayNeedFailback(p.Topic) {
 				t = partitionProblem{state: "being set up", transient: true}
 			}
-			note(p.Topic, p.Partition, t)
+			classify(p.Topic, p.Partition, t)
 		}
 	})
 	f.okText = fmt.Sprintf("every partition is MIRRORING (%d in all)", all)
-	if len(arriving) > 0 {
-		f.okText = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(arriving), "new partition"), all)
+	if len(newPartitions) > 0 {
+		f.okText = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(newPartitions), "new partition"), all)
 	}
 
 	// The gate refuses the switch for now if clients would have to wait for too many new partitions. It also refuses if the ledger has no
 	// partition of the mirror yet, because nothing then shows that the mirror works.
-	allAreNew := len(arriving) > 0 && len(s.parts) == 0
-	if len(arriving) > maxNewPartitions || allAreNew {
-		troubled[partitionProblem{state: "being set up", transient: true}] = arriving
+	allAreNew := len(newPartitions) > 0 && len(s.parts) == 0
+	if len(newPartitions) > maxNewPartitions || allAreNew {
+		byProblem[partitionProblem{state: "being set up", transient: true}] = newPartitions
 	}
-	for _, t := range slices.SortedFunc(maps.Keys(troubled), func(a, b partitionProblem) int { return cmp.Compare(a.state, b.state) }) {
-		remedy := f.waitRemedy(&s.progress, troubled[t])
+	for _, t := range slices.SortedFunc(maps.Keys(byProblem), func(a, b partitionProblem) int { return cmp.Compare(a.state, b.state) }) {
+		remedy := f.waitRemedy(&s.progress, byProblem[t])
 		switch {
 		case t.broken && t.verb == "":
 			remedy = "ask " + s.command(f, "describe") + " why"
-		case t.verb != "" && !t.broken && len(troubled[t]) == len(s.parts):
+		case t.verb != "" && !t.broken && len(byProblem[t]) == len(s.parts):
 			remedy = "run " + s.command(f, t.verb+" --all")
 		case t.verb != "": // --all is refused while other topics are in another state
 			names := slices.Compact(topics[t])
 			remedy = "run " + s.command(f, t.verb, names[:min(len(names), 10)]...)
 		}
 		if t.broken {
-			f.broken = append(f.broken, troubled[t]...)
+			f.broken = append(f.broken, byProblem[t]...)
 			remedy = remedy + ", or " + forceRemedy
 		}
 		if t.state == awaitsFailback {
@@ -179,10 +181,10 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 			remedy = "run " + s.command(f, "failback --all")
 		}
 		no := f.refuse
-		if t.transient && s.progress.StallText(troubled[t]) == "" {
+		if t.transient && s.progress.StallText(byProblem[t]) == "" {
 			no = f.refuseForNow
 		}
-		no(someWithVerb("partition", troubled[t], "is", "are")+" "+t.state, remedy)
+		no(someWithVerb("partition", byProblem[t], "is", "are")+" "+t.state, remedy)
 	}
 	s.checkDeletedTopics(f)
 	s.checkPartitionCounts(f)
@@ -274,8 +276,8 @@ const (
 	// keepsUpWithin is how recently a lagging partition must have reached the source's end. Otherwise it will hardly catch up while clients
 	// wait.
 	keepsUpWithin = time.Minute
-	// checkpointLife is the age up to which a checkpoint in the ledger counts as current. It covers two checkpoints, which are written
-	// every 5 s while a partition receives records.
+	// checkpointLife is the age up to which a partition's copy position in the ledger (its checkpoint) counts as current. A checkpoint is
+	// written every 5 s while the partition receives records, and checkpointLife covers two such intervals.
 	checkpointLife = 12 * time.Second
 )
 
@@ -337,20 +339,21 @@ func (s *checker) checkLag(ctx context.Context, f *findings) {
 	s.checkBacklog(f, far, keepsUp)
 }
 
-// aligning reports whether a partition has records that clients wrote to the destination, and the mirror has yet to find out how many of
-// them the source has too.
+// aligning reports whether a partition in LOG_ALIGNMENT ends in records that clients wrote to the destination. The mirror has then yet to
+// find out how many of these records the source has too.
 func aligning(p *ledger.Partition) bool {
 	open := p.Record.Log.Open()
 	return p.Record.State == epoch.StateLogAlignment && open != nil && open.Kind == epoch.Native
 }
 
-// lagBasis says from which information a partition's lag was computed, and so how exact the lag is. Lower values are more exact.
+// lagBasis says how exact a partition's mirroring lag is, by naming the information from which the lag was computed. Lower values are more
+// exact.
 type lagBasis uint8
 
 const (
 	fromOwnCopying lagBasis = iota // this instance mirrors the partition, and knows its exact position
 	fromCheckpoint
-	fromSpanStart // no checkpoint was stored since the copying began, so the lag is an upper bound
+	fromSpanStart // the ledger has no copy position since the copying began, so the lag is an upper bound
 )
 
 func (b lagBasis) describe(offsets int64) string {
@@ -364,7 +367,7 @@ func (b lagBasis) describe(offsets int64) string {
 	return "the mirror is at most " + amount + " behind, going by where its copying began"
 }
 
-// formatLag returns by how many offsets a partition's copy is behind the source's end, and how exact that number is.
+// lagOf returns by how many offsets a partition's copy is behind the source's end, and how exact that number is.
 func lagOf(p *ledger.Partition, end int64) (offsets int64, _ lagBasis) {
 	if t := p.Tail(); t.Known {
 		return max(end-t.Position, 0), fromOwnCopying
@@ -373,16 +376,16 @@ func lagOf(p *ledger.Partition, end int64) (offsets int64, _ lagBasis) {
 	if cp == nil || cp.Lineage != p.Record.Lineage || cp.StateEpoch < p.Record.CutAt {
 		return max(end-copiedAtLeast(&p.Record.Log), 0), fromSpanStart
 	}
-	// Use the source's end from the time of the checkpoint. Comparing an old position with the current end would make every busy partition
-	// appear to lag.
+	// The copy position in the ledger (the checkpoint) is a few seconds old, so compare it with the source's end from that time. With the
+	// current end, every busy partition would appear to lag.
 	if cp.SourceEnd >= 0 && p.Record.State == epoch.StateMirroring && time.Since(cp.At) < checkpointLife {
 		end = min(end, cp.SourceEnd)
 	}
 	return max(end-cp.Position, 0), fromCheckpoint
 }
 
-// copiedAtLeast returns the offset up to which the copy is certain to be complete without a checkpoint. That includes the records that the
-// log had before the mirror began to copy into it, as after a switch.
+// copiedAtLeast returns an offset up to which the copy is certainly complete, for use when the ledger has no copy position. The records
+// that the log had before mirroring began, as after a switch, count as copied.
 func copiedAtLeast(l *epoch.Log) int64 {
 	open := l.Open()
 	if open == nil {

@@ -25,8 +25,8 @@ type Comparer interface {
 	GrantGroups(role string, groups []string, operations ...string) string
 }
 
-// notKnown adds a warning that something could not be found out. If the switch is allowed, the first line of the check's result mentions
-// unknown.
+// notKnown adds a warning that something could not be found out. If the switch is allowed, the first line of the check's result includes
+// the text in the argument unknown.
 func (f *findings) notKnown(unknown, cause, remedy string) {
 	f.warnings = append(f.warnings, problem.Problem{Unknown: unknown, Cause: cause, Remedy: remedy})
 }

@@ -1,5 +1,6 @@
-// Package returnnote stores a cluster's log ends at the moment when clients return to it from a lost cluster, if it had not been mirroring
-// the lost cluster. No leader epoch begins at those offsets, so the brokers can't tell a consumer to which offset it must go back (W11).
+// Package returnnote stores a cluster's log ends at the moment when clients return to it from a lost cluster. That is needed if the cluster
+// had not been mirroring the lost cluster. No leader epoch then begins at those offsets, so the brokers can't show a consumer to which
+// offset it must go back (W11).
 package returnnote
 
 import (
@@ -8,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// note holds the ends of the logs that had not mirrored a lost cluster. The note's id is the mirror's name, so a front that has read the
-// switch's decision has also read this note.
+// note holds the ends of the logs that had not mirrored a lost cluster. The note's id is the mirror's name, which puts it in the same
+// ledger partition as the switch's states. So a front that has read the switch's decision has also read this note.
 var note = ledger.Declare[Ends]("return-ends", ledger.PerMirror, "7815ee7b")
 
 // Ends has a cluster's log end offsets at the moment when clients returned to it from a lost cluster. It maps each topic to its offsets,

@@ -25,7 +25,7 @@ const (
 // ClusterFacts is what an instance knows about one cluster and its ledger when it decides to which cluster a front passes clients.
 type ClusterFacts struct {
 	Ready      bool // the cluster's ledger has been read, and so has everything else that the front needs to serve the cluster
-	Fresh      bool // the cluster's ledger was read recently enough for the instance's lease
+	Fresh      bool // the instance has read the cluster's ledger to its end recently
 	Unreadable bool // the switch state in the cluster's ledger was written by a later release
 	Registered bool // the front is registered in the cluster's ledger
 	UsedLately bool // the cluster has had clients recently
@@ -39,7 +39,7 @@ type Facts struct {
 	States   States
 	Clusters [2]ClusterFacts
 	// SourceOverride is set if an operator, or a file from the instance's previous process, has stated that the clients are on the first
-	// cluster. The statement replaces the installation's only ledger until that ledger has been read. The value is what the front adds to
+	// cluster. The front relies on that statement until the installation's only ledger has been read. The value is what the front adds to
 	// the leader epochs.
 	SourceOverride *int32
 }
@@ -110,15 +110,15 @@ func (f Facts) obey(by Cluster, raise int32) Decision {
 	st := f.States[by]
 	c := Decision{At: f.States.ClientsPer(by), Step: st.Step, Lost: st.Lost, Raise: raise, By: by, Seq: st.Seq}
 	if !st.Passes(f.Clusters[by].Fresh) {
-		// A front also makes requests wait if it has read ARMED and then loses its lease, because the switch may have reached FENCED by
-		// now.
+		// A front also makes requests wait if it has read ARMED and has not been able to read the ledger recently. The switch may have
+		// reached FENCED by now.
 		c.Step = max(c.Step, epoch.SwitchFenced)
 	}
 	return c
 }
 
-// chooseInDispute chooses the ledger to obey while neither ledger has the later state. The rules keep the clients where they are. The
-// exception is that only one ledger can be read: the front then follows the operator's `switch --lost` in that ledger.
+// chooseInDispute chooses the ledger to obey when the ledgers disagree and neither has the later state. If only one ledger can be read, the
+// front follows the operator's `switch --lost` in that ledger. Otherwise the rules keep the clients where they are.
 func (f Facts) chooseInDispute() (c Cluster, ok bool) {
 	for _, decides := range []func(own, other ClusterFacts) bool{
 		// Only this cluster's ledger can be read.

@@ -2,8 +2,11 @@ package sites
 
 import "github.com/lockstep-kafka/lockstep/epoch"
 
-// Role classifies a partition of the destination that has failed over, or is about to, by its relation to the mirror's switch. The role
-// determines whether clients may write to the partition, whether its failover can be undone, and whether it fails back automatically.
+// Role says how a failed-over partition of the destination relates to the mirror's switch: for example, whether the switch has moved
+// clients to it, or whether they have left it again. A partition that is about to fail over has a Role too.
+//
+// The role determines whether clients may write to the partition, whether its failover can be undone, and whether it fails back
+// automatically.
 type Role uint8
 
 // These are the roles. A switch numbers its states, and puts the current sequence number on each command that it gives a partition. The
@@ -34,14 +37,16 @@ func (r Role) rules() roleRules {
 	}[r]
 }
 
-// Partition combines a partition's state and newest command with the state of its mirror's switch, all from one ledger. Its methods decide
-// who may write to the partition, whether it may be truncated, and whether it copies from the source.
+// Partition holds what one ledger says about a partition during and after switches: the partition's state, its newest failover or failback
+// command, and the state of its mirror's switch. Its methods decide whether clients may write to the partition, whether it may be
+// truncated, and whether it copies from the source.
 type Partition struct {
 	State     epoch.State // empty if the ledger has no state for the partition
 	SwitchSeq int64       // the switch sequence number of the newest command, or 0 if an operator gave that command
 	Requested epoch.State // the state that the newest command requests
 	Pending   bool        // the instance that mirrors the partition has not carried that command out yet
-	// Prepared means that the command is a failover which may happen after the switch has moved the clients.
+	// Prepared means that the newest command is a failover that the switch doesn't wait for. The failover may be carried out after the
+	// clients have moved.
 	Prepared    bool
 	switchState epoch.Switch
 }
@@ -74,8 +79,8 @@ func (p Partition) WritesBlocked() bool {
 	return p.State == epoch.StateStopped && (p.fenced() || !p.Role().rules().writable)
 }
 
-// HasClients reports whether a switch has moved clients to the partition who want to write to it now. The result doesn't depend on the
-// partition's state.
+// HasClients reports whether a switch has moved clients to the partition, and the fronts now pass their requests on. The result doesn't
+// depend on the partition's state.
 func (p Partition) HasClients() bool { return p.Role() == InUse && !p.fenced() }
 
 // FailoverDue reports whether a switch has moved the clients, and the partition has yet to fail over. Changes on the source no longer
@@ -90,7 +95,8 @@ func (p Partition) WritableSoon() bool {
 	case p.fenced():
 		return true // Clients wait for a switch, which may move them or be given up at any moment.
 	case p.Role() == Unknown:
-		// The newest command is from a switch state that is not read yet, and that state may have moved the clients to the destination.
+		// The partition's newest command is from a switch state that this instance has not read yet. That state may have moved the clients
+		// to the destination.
 		return true
 	case !p.clientsOnDestination():
 		return false // The clients are on the source.
@@ -104,8 +110,8 @@ func (p Partition) WritableSoon() bool {
 // Leaving reports whether the partition's clients are waiting for a switch to the source, in the state FENCED or HELD.
 func (p Partition) Leaving() bool { return p.clientsOnDestination() && p.fenced() }
 
-// Draining reports whether the partition still accepts the writes that a front passed on just before a switch to the source reached FENCED.
-// The fronts wait for the responses to those writes, so the writes must not be delayed.
+// Draining reports whether the partition must still accept writes although a switch to the source has reached FENCED. A front has passed
+// these writes on just before FENCED, and waits for their responses, so the writes must not be delayed.
 func (p Partition) Draining() bool {
 	// Only FENCED of a planned switch waits for responses. A switch from a lost cluster expects no responses, and in HELD all responses
 	// have arrived.
@@ -135,7 +141,7 @@ func (p Partition) AwaitsFailback() bool {
 func (p Partition) Follows() bool {
 	switch {
 	case p.State != epoch.StateStopped && !p.FailoverDue():
-		return true // The partition has not failed over, and is not about to fail over for a switch that has moved the clients.
+		return true // The partition has not failed over, and no completed switch requires it to.
 	case p.clientsOnDestination():
 		return false // The partition has failed over or is about to, and the clients use it.
 	case p.Role().rules().failsBack:
@@ -146,8 +152,8 @@ func (p Partition) Follows() bool {
 	return p.SwitchSeq > 0 && p.Requested == epoch.StateMirroring
 }
 
-// MayTruncate reports whether a log that was never mirrored into may be truncated to the records that the source has. If the clients have
-// left the log's cluster without a planned switch (Unfenced), only an operator's failback allows that.
+// MayTruncate reports whether the mirror may truncate a log before it first copies into it, so that the log keeps only records that the
+// source has. If the clients have left the log's cluster without a planned switch (Unfenced), only an operator's failback allows that.
 func (p Partition) MayTruncate() bool {
 	leftWithoutFence := p.switchState.Unfenced && !p.clientsOnDestination()
 	if !leftWithoutFence {

@@ -30,14 +30,14 @@ func (c Cluster) Side() epoch.Side { return epoch.Side(c) }
 // clients use, and which state to store next. A ledger that has not been read counts as empty.
 type States [2]epoch.Switch
 
-// hasSeenOther reports whether the writer of the state in c's ledger had read the other ledger's state.
+// hasSeenOther reports whether the instance that wrote the state in c's ledger had read the other ledger's current state.
 func (s States) hasSeenOther(c Cluster) bool { return s[c].LeaderSeq >= s[c.Other()].Seq }
 
 // hasUnseenClaim reports whether c's ledger has a `switch --lost` that the other ledger has not recorded.
 func (s States) hasUnseenClaim(c Cluster) bool { return s[c].Claim > s[c.Other()].LeaderSeq }
 
-// Behind reports whether the other ledger refers to a later state of c's ledger than the state that was read. Then either the read is
-// outdated, or c's ledger has been lost.
+// Behind reports whether the state that was read from c's ledger is too old: the other ledger refers to a later state of c's ledger. Then
+// either the read is outdated, or c's ledger has been lost.
 func (s States) Behind(c Cluster) bool { return s[c].Seq < s[c.Other()].LeaderSeq }
 
 // ClientsPer returns the cluster that the clients use according to c's ledger alone.
@@ -73,8 +73,8 @@ func (s States) Later() (c Cluster, ok bool) {
 	return 0, false
 }
 
-// MayHaveClients reports whether clients may be on cluster c. That is so if c's own ledger says so, and the other ledger is not known to
-// have a later state.
+// MayHaveClients reports whether clients may be on cluster c. c's own ledger must say that they are, and the other ledger must not be known
+// to have a later state.
 func (s States) MayHaveClients(c Cluster) bool {
 	later, ordered := s.Later()
 	if s[c].Seq <= 0 || s.ClientsPer(c) != c {
@@ -83,10 +83,12 @@ func (s States) MayHaveClients(c Cluster) bool {
 	return !ordered || later == c
 }
 
-// Covers reports whether own, the mirror's state in one ledger, also applies to a wave that only the other ledger has split off. mirror and
-// wave are the states in the other ledger. If these two have the clients on different clusters, the wave was switched separately, and the
-// first ledger has lost that switch. The exception is a `switch --lost`, which moves all waves. The other ledger copies such a switch for
-// the mirror and for the wave in separate writes, so the two states can differ for a moment.
+// Covers reports whether a mirror's state in one ledger also applies to a wave that only the other ledger has split off. own is the
+// mirror's state in the ledger without the wave. mirror and wave are the states in the other ledger.
+//
+// If mirror and wave have the clients on different clusters, the wave was switched separately, and the ledger of own has lost that switch.
+// The exception is a `switch --lost`, which moves all waves. The other ledger copies such a switch for the mirror and for the wave in
+// separate writes, so the two states can differ for a moment.
 func Covers(own, mirror, wave epoch.Switch) bool {
 	return wave.Side == mirror.Side || own.Claim > min(mirror.LeaderSeq, wave.LeaderSeq)
 }
@@ -114,7 +116,8 @@ func (s States) Arm(to Cluster) epoch.Switch { return s.lead(to, s[to].Next()) }
 func (s States) Claim(to Cluster, now int64) epoch.Switch {
 	next := s.lead(to, s[to].SourceLost())
 	if s[to].Seq == 0 {
-		next.Seq = max(next.Seq, now) // the other ledger may refer to states of an earlier ledger that was lost
+		// this ledger may replace a lost one, so start above any sequence number that the other ledger still refers to
+		next.Seq = max(next.Seq, now)
 	}
 	next.Claim = next.Seq
 	next.Raise = s.Raise(to)
@@ -148,7 +151,7 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 	case theirs.Seq == 0:
 		return own, false // The other ledger is empty.
 	case theirs.Leader != "" && !s.Behind(c):
-		// The other state has a Leader, so it is itself a copy of a state in c's ledger, and c's ledger has not lost that state.
+		// Only a copy has a Leader. So the other ledger's state was copied from c's ledger, which still has the original or a later state.
 		return own, false
 	}
 
@@ -160,9 +163,9 @@ func (s States) Copy(c Cluster, leader string) (epoch.Switch, bool) {
 		return own, false
 	}
 
-	// The copied state moves the clients away from c. Unless c's ledger has reached HELD, in which the other cluster has all records, c may
-	// have diverged records (Unfenced). Keep then makes the partitions that were failed over up to this state stay STOPPED until an
-	// operator requests a failback, which truncates those records.
+	// The copied state moves the clients away from c. In HELD, the other cluster has all records. If c's ledger has not reached HELD, c may
+	// have diverged records, and Unfenced is set. Keep is set too, so that the partitions that have failed over so far stay STOPPED until
+	// an operator requests a failback. That failback truncates the diverged records.
 	if hasClients && side == epoch.SideSource {
 		own.Unfenced = own.Step != epoch.SwitchHeld
 		if own.Unfenced {

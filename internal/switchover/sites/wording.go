@@ -13,8 +13,8 @@ import (
 type Direction struct {
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
-	// Whole is the mirror's name if the mirror has waves. A rewritten command keeps its --mirror flag only if the flag has another name,
-	// which is then a wave's.
+	// Whole is the mirror's name if the mirror has waves. A rewritten command keeps its --mirror flag only if the flag names a wave, and
+	// not this mirror.
 	Whole string `json:"whole,omitempty"`
 }
 

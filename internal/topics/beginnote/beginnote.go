@@ -18,11 +18,12 @@ var (
 type Point struct {
 	Cluster string    `json:"cluster"` // id of the cluster that the topic is copied from
 	TopicID ledger.ID `json:"topicId"` // the topic's id on that cluster
-	Offsets []int64   `json:"offsets"` // by partition
+	Offsets []int64   `json:"offsets"` // the offset at which each partition's copy begins, indexed by partition
 }
 
-// Selection is the topics.include and topics.exclude that a mirror had when its starting offsets for topics.begin_at were chosen. A topic
-// that matches the Selection but has no stored [Point] is treated as created later, and is copied in full.
+// Selection is a ledger note with the topics.include and topics.exclude that a mirror had when it applied topics.begin_at, the setting that
+// skips old records. It lets the mirror recognise topics that were created later, which are copied in full. Such a topic matches the
+// Selection, but has no stored starting offsets ([Point]).
 type Selection struct {
 	Include []string `json:"include"`
 	Exclude []string `json:"exclude,omitempty"`

@@ -44,9 +44,9 @@ func (t *Topic) Tiered() bool {
 	return t.Own[RemoteStorage] == "true" || t.Inherited[RemoteStorage] == "true"
 }
 
-// AffectsStoredRecords reports whether restoring the source's configs would change how brokers store a topic's records: their timestamp
-// type or their compression. No partition of such a topic may accept writes until all its partitions are STOPPED. The result is also true
-// if the topic's ledger note can't be read.
+// AffectsStoredRecords reports whether restoring the source's configs after a failover would change a topic's timestamp type or
+// compression. Such a topic may accept writes only once all its partitions are STOPPED. The result is also true if the ledger note with the
+// source's configs can't be read.
 func AffectsStoredRecords(v ledger.Notes, topic string) bool {
 	t, err := TopicNote.Shared(v, topic)
 	if t == nil {
@@ -81,7 +81,7 @@ func staysStopped(p *ledger.Partition) bool {
 // SyncProblems is the ledger note that lists the configs and ACLs that a planned failover could not copy from the source, with the reasons.
 // The failover's report shows them as warnings.
 type SyncProblems struct {
-	At time.Time `json:"at"` // the time in the failover's commands
+	At time.Time `json:"at"` // the timestamp of the failover's commands, which ties this note to that failover
 	// Topics maps a topic to the reason why its configs could not be copied. A key made by [KindKey] stands for a whole kind of configs
 	// instead.
 	Topics map[string]string `json:"topics,omitempty"`
@@ -128,14 +128,15 @@ func SyncWarnings(v *ledger.View, parts []*ledger.Partition) (texts []string) {
 	return sortAndLimit(texts)
 }
 
-// Restoring reports whether a topic has failed over, but its ledger note shows that the source's configs have not been restored yet.
+// Restoring reports whether a topic has failed over, but still has the configs that Lockstep set for mirroring instead of the source's
+// configs.
 func Restoring(v *ledger.View, topic string) bool {
 	t, _ := TopicNote.Shared(v, topic) // An unreadable note gives false, because waiting would not make the note readable.
 	return t != nil && !t.Restored && FailedOver(v, topic)
 }
 
-// restoreTimeout limits how long a failover waits for the source's configs to be restored, because it matters more that clients can use
-// their topics.
+// restoreTimeout limits how long a failover waits for the source's configs to be restored. Letting clients use their topics is more
+// important than restoring the configs.
 const restoreTimeout = 10 * time.Second
 
 // Await waits until the source's configs are restored on the topics of the given partitions. Topics that have not failed over are skipped.

@@ -43,13 +43,14 @@ type Entities struct {
 	Was Values `json:"was,omitempty"`
 }
 
-// entitiesID returns the id of one shard's note. The kind comes first, so that the id can't begin like the ledger key of a topic that has
-// the same name as the mirror.
+// entitiesID returns the id of one shard's ledger note. The id begins with the kind. If it began with the mirror's name, it could be
+// mistaken for the ledger key of a topic with that name.
 func entitiesID(kind, mirror string, shard int) string {
 	return fmt.Sprintf("%s:%s:%d", kind, mirror, shard)
 }
 
-// ReadEntities returns the values of one kind that a mirror has set. The caller must not modify an entity's values.
+// ReadEntities returns the group configs or quotas, depending on kind, that a mirror has set. The caller must not modify an entity's
+// values.
 func ReadEntities(v ledger.Notes, kind, mirror string) (Entities, error) {
 	all := Entities{Set: Values{}, Was: Values{}}
 	for n := range entityShards {
@@ -65,8 +66,8 @@ func ReadEntities(v ledger.Notes, kind, mirror string) (Entities, error) {
 	return all, nil
 }
 
-// CopiedFrom returns the values of one kind that all mirrors in the ledger v have copied from the given cluster. Values in an unreadable
-// note are omitted, so they are treated as set by users.
+// CopiedFrom returns the group configs or quotas, depending on kind, that the mirrors in the ledger v have copied from the given cluster.
+// Values in an unreadable ledger note are omitted, so they are treated as set by users.
 func CopiedFrom(v *ledger.View, kind, cluster string) Entities {
 	all := Entities{From: cluster, Set: Values{}, Was: Values{}}
 	for _, n := range entitiesNote.All(v) {
@@ -95,9 +96,10 @@ func (e Entities) Notes(v ledger.Notes, kind, mirror string) (notes []*ledger.No
 	}
 	for n, s := range shards {
 		id := entitiesID(kind, mirror, n)
-		switch old, _ := entitiesNote.Shared(v, id); { // ReadEntities has already failed if a note is unreadable
+		switch old, _ := entitiesNote.Shared(v, id); {
+		// The error can be ignored, because an unreadable note has already made ReadEntities fail.
 		case old == nil && s.Set == nil:
-			// No entity belongs to this shard, and the ledger has no note of the shard to remove.
+			// The shard is empty, and the ledger has no note for it, so there is nothing to write or remove.
 		case old != nil && old.equal(&s):
 			// The shard's note is up to date, so no write is needed.
 		case s.Set == nil:

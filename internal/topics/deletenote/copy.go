@@ -20,11 +20,12 @@ type Copy struct {
 	// one.
 	Records, Partitions int32
 
-	Begun      bool // Begun is true if a ledger entry refers to a topic that has been created on the destination.
+	Begun      bool // Begun is true if, according to the ledger, the topic has been created on the destination.
 	Unreadable bool // a ledger entry can't be read, so its content is unknown
 	Stopped    bool // every partition is STOPPED
 	Follows    bool // Follows is true if a partition is mirrored, or is STOPPED only for a switch and will be mirrored again.
-	Overtaken  bool // Overtaken is true if a switch has moved the clients to this cluster without waiting for a partition's failover.
+	// Overtaken is true if a switch has moved the clients to this cluster before one of the partitions has carried out its failover.
+	Overtaken bool
 	// Stop is the time of an operator's failover command, if that command is the newest one for a partition.
 	Stop  time.Time
 	Epoch int32 // the highest leader epoch that clients are known to have seen
@@ -51,13 +52,13 @@ func CopyOf(v *ledger.View, topic string) Copy {
 		c.Source = cmp.Or(c.Source, r.SourceTopicID)
 		c.Begun = c.Begun || r.Begun()
 		running = running || r.State != epoch.StateStopped
-		// The role takes the state of the mirror's switch into account. Follows means that the partition is mirrored, or will be mirrored
-		// again.
+		// role combines the partition's state with the state of the mirror's switch. Follows means that the partition is mirrored, or will
+		// be mirrored again.
 		role := v.Role(p)
 		c.Follows = c.Follows || role.Follows()
-		// Awaited means that a switch has already moved the clients to this cluster. Pending means that the mirroring instance has not yet
-		// carried out the partition's newest command. If both hold and copying never began, the topic is treated as lost with the source,
-		// and clients may create it again.
+		// HasClients means that a switch has already moved the clients to this cluster. Pending means that the partition's newest command
+		// has not been carried out yet. If both are true and copying never began, the topic is treated as lost with the source, and clients
+		// may create it again.
 		c.Overtaken = c.Overtaken || (role.HasClients() && role.Pending)
 		if cmd := p.Command; cmd != nil && cmd.Desired == epoch.StateStopped && cmd.By.Mark == 0 {
 			c.Stop = cmd.At
@@ -70,7 +71,7 @@ func CopyOf(v *ledger.View, topic string) Copy {
 	return c
 }
 
-// NewDeletion returns a new deletion note about the copy, at the given step.
+// NewDeletion returns a new ledger note about the deletion of c's topic, at the given step.
 func (c Copy) NewDeletion(step Step) Deletion {
 	return Deletion{
 		Topic:      c.Topic,

@@ -14,13 +14,13 @@ import (
 var clientDeleteNote = ledger.Declare[time.Time]("client-deleted", ledger.PerTask, "2414a39")
 
 // clientNoteTTL is how long the note about a client's deletion stays in the ledger. The note must outlive its topic, because the Lockstep
-// on the other cluster reads the note too, and may be down for a while.
+// on the other cluster must read the note too, even after some downtime.
 const clientNoteTTL = 7 * 24 * time.Hour
 
 // ClientNoteLag is how long a front may take to store its ledger note after a client's deletion.
 const ClientNoteLag = time.Second
 
-// recordsPrefix replaces the topic id in the id of a note about deleted records.
+// recordsPrefix begins the id of a ledger note about deleted records. A note about a deleted topic has the topic id in that position.
 const recordsPrefix = "records:"
 
 func topicNoteID(topic string, id ledger.ID) string { return id.String() + ":" + topic }
@@ -66,7 +66,8 @@ func ACLDeleteNote(r ledger.ACL, at time.Time) *ledger.Note {
 func ACLDeleted(v *ledger.View, r ledger.ACL) bool { return !deletedAt(v, aclID(r)).IsZero() }
 
 func deletedAt(v *ledger.View, id string) time.Time {
-	at, _ := clientDeleteNote.Value(v, id) // An unreadable note is treated as missing, which is the safe choice for the copy.
+	// An unreadable note is treated as missing. That is safe, because a missing note never causes a copy to be deleted.
+	at, _ := clientDeleteNote.Value(v, id)
 	return at
 }
 

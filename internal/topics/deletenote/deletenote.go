@@ -14,8 +14,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// note holds the state of a topic that was deleted on one cluster. The note's id is the ledger key of the topic's partition 0, so both
-// entries are in the same ledger partition. An instance that has read the removal of partition 0's entry has therefore read the note too.
+// note holds the state of a topic that was deleted on one cluster. This deletion note has the same key as the ledger entry of the topic's
+// partition 0, so both are in the same ledger partition. The note is written before that entry is removed. So an instance that has read the
+// removal has read the note too.
 var note = ledger.Declare[Deletion]("fate", ledger.AfterTopic, "ef731e1")
 
 // Step is the stage that Lockstep has reached in handling a deleted topic. The stages lead from keeping the topic's copy, through deleting
@@ -29,13 +30,16 @@ const (
 	Ending   Step = "ending"   // the copy is gone, and the instances are removing its ledger entries
 	Ended    Step = "ended"    // the ledger entries have been removed
 
-	// Unreadable stands for a note that can't be decoded, and is never stored. Because the note's content is unknown, the note must not be
-	// replaced, and no new copy may begin.
+	// Unreadable stands for a deletion note that can't be decoded, and is never stored. Such a note must not be replaced, and the topic
+	// must not be copied again, because the note's content is unknown.
 	Unreadable Step = "unreadable"
 )
 
-// Cause is the reason for a topic's deletion, as stored in the ledger. While the topic's copy still exists, the Cause says why the source
-// no longer has the topic, and is empty if the reason is unknown. Once the copy is gone, the Cause says why the copy was deleted.
+// Cause is the reason for a mirrored topic's deletion, such as a client's request or a disaster on the source. It is stored in the ledger,
+// where it decides whether the copy may be deleted and whether the topic may be mirrored again.
+//
+// While the copy exists, the Cause says why the source no longer has the topic, and is empty if that is unknown. Once the copy is gone, the
+// Cause says why the copy was deleted.
 type Cause string
 
 // These are the causes.
@@ -134,7 +138,7 @@ func Clear(ctx context.Context, w *ledger.Writer, topic string) error {
 // CopyGone reports whether the topic's copy has been deleted. f may be nil.
 func (f *Deletion) CopyGone() bool { return f != nil && (f.Step == Ending || f.Step == Ended) }
 
-// AppliesTo reports whether the note says that the source has deleted the topic of which c is a copy. f may be nil.
+// AppliesTo reports whether the note is about the deletion of c's source topic, and the copy c still exists. f may be nil.
 func (f *Deletion) AppliesTo(c Copy) bool {
 	switch {
 	case f == nil || f.Step == Unreadable:
@@ -163,8 +167,8 @@ func (f *Deletion) CopyMissing(v *ledger.View) bool {
 	return f.Cause == Lost && (f.Step == Ending || !v.HasTopic(f.Topic))
 }
 
-// BlocksMirroring reports whether the source's topic must not be mirrored again, because clients deleted the topic on this cluster after a
-// failover. The block ends with a failback command, or when the clients return to the source. f may be nil.
+// BlocksMirroring reports whether the source's topic must not be mirrored again, because clients deleted the copy after a failover.
+// Mirroring is allowed again after a failback command, or when the clients return to the source. f may be nil.
 func (f *Deletion) BlocksMirroring(v *ledger.View) bool {
 	if !f.CopyGone() || f.Cause != Retired {
 		return false

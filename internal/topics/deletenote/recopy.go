@@ -36,7 +36,8 @@ func Recopied(v *ledger.View, r *ledger.PartitionState, now time.Time) bool {
 	if err != nil {
 		return true // An announcement that can't be read may be about this copy.
 	}
-	// n is nil if no deletion is announced. If the topic ids differ, r already belongs to the new copy.
+	// n is nil if no command has announced a deletion. If the topic ids differ, the announced deletion is over, and r describes the new
+	// copy.
 	aboutThisCopy := n != nil && n.LocalID == r.TopicID
 	return aboutThisCopy && now.Sub(n.At) < recopyTTL
 }

@@ -12,23 +12,23 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Window is the period within which several losses are treated as one event.
+// Window is the period within which several losses on the source are counted together, to decide whether they are a disaster.
 const Window = time.Hour
 
 // IsDisaster reports whether a source has lost so many things of one kind, such as topics, that the loss is treated as a disaster. That is
 // the case if lost is more than half of all, or if lost is at least ten and at least a tenth of all.
 func IsDisaster(lost, all int) bool { return 2*lost > all || (lost >= 10 && 10*lost >= all) }
 
-// Kind is the type of resource of which a source has lost many at once: groups, ACLs, group configs or quotas. The ledger keeps one loss
-// note for each mirror and Kind. Topics and records have no Kind, because a lost topic gets its own deletion note, and a partition that has
-// lost records becomes FAILED.
+// Kind is the type of resource in a mass loss on a mirror's source: groups, ACLs, group configs or quotas. The ledger stores one [Loss] for
+// each mirror and Kind. Topics and records have no Kind. A lost topic gets its own ledger note, and a partition that has lost records
+// becomes FAILED.
 type Kind string
 
 // These are the kinds. Each is the plural of a noun.
 const (
 	Groups Kind = "groups"
 	ACLs   Kind = "ACLs"
-	// For the next two kinds, a loss is counted in entities, however many values each entity has.
+	// For the next two kinds, a loss counts the affected groups, users or clients, and not their individual values.
 	GroupConfigs Kind = "group configs"
 	Quotas       Kind = "quotas"
 )
@@ -62,8 +62,8 @@ type Loss struct {
 	Err error `json:"-"` // set if the note can't be read
 }
 
-// id returns the id of a loss note. The kind comes first, so that the id can't begin like the ledger key of a topic that has the same name
-// as the mirror.
+// id returns the id of a loss note in the ledger. The id begins with the kind. If it began with the mirror's name, it could be mistaken for
+// the ledger key of a topic with that name.
 func id(mirror string, k Kind) string { return string(k) + ":" + mirror }
 
 // Of returns a mirror's loss note of one kind, or nil. An unreadable note is returned as a loss that no operator has accepted.
@@ -91,7 +91,7 @@ func Undecided(v ledger.Notes, mirror string, now time.Time) (open []*Loss) {
 		case l == nil || l.Accepted:
 			// Nothing was lost, or an operator has accepted the loss.
 		case k == Groups && now.Sub(l.At) >= offsetsRetention:
-			// The offsets that were kept have expired, so nothing is left to decide.
+			// The lost groups' offsets have expired on the destination too, so nothing is left to decide.
 		default:
 			open = append(open, l)
 		}

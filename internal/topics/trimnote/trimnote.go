@@ -13,13 +13,16 @@ import "github.com/lockstep-kafka/lockstep/internal/ledger"
 var Subject = ledger.Declare[Trim]("trim", ledger.PerPartition, "3c85c5a")
 
 // Trim is the ledger note that stores a partition's log start offset when no record exists at that offset, for example after DeleteRecords
-// into a hole. Clients see Offset as the log start until the broker's own log start exceeds Physical.
+// into a hole. Without the note, clients would see the next record's offset as the log start. The note applies until the broker deletes
+// further records.
 type Trim struct {
-	TopicID  ledger.ID `json:"topicId"`
-	Offset   int64     `json:"offset"`
-	Physical int64     `json:"physical"`
-	// TruncatedAt identifies the partition's latest truncation at the time of the trim. After a later truncation, different records may
-	// have the offsets below Offset.
+	TopicID ledger.ID `json:"topicId"`
+	// Offset is the log start that clients see.
+	Offset int64 `json:"offset"`
+	// Physical is an offset in the broker's log. The Trim applies until the broker's log start exceeds Physical.
+	Physical int64 `json:"physical"`
+	// TruncatedAt identifies the partition's latest truncation at the time when the Trim was stored. After a later truncation, the offsets
+	// below Offset may be reused for different records.
 	TruncatedAt int64 `json:"cutAt"`
 }
 
@@ -28,8 +31,8 @@ func Of(r *ledger.PartitionState, offset, physical int64) Trim {
 	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, TruncatedAt: r.CutAt}
 }
 
-// AtMost returns a Trim that only keeps the log start from rising above offset. Such a Trim is encoded like a Trim that is older than the
-// partition's latest truncation.
+// AtMost returns a Trim that sets only an upper limit: clients never see a log start above offset. It is encoded like a Trim from before
+// the partition's latest truncation, which has the same effect.
 func AtMost(r *ledger.PartitionState, offset, physical int64) Trim {
 	return Trim{TopicID: r.TopicID, Offset: offset, Physical: physical, TruncatedAt: -1}
 }

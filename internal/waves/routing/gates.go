@@ -21,11 +21,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves/wavenote"
 )
 
-// Gates checks whether the waves allow a planned switch. It checks the ledger of each cluster, because topics are reassigned between waves
-// in every ledger.
+// Gates checks whether the waves allow a planned switch. It checks the ledgers of both clusters, because each ledger stores which wave a
+// topic is assigned to.
 func (s *Service) Gates(r switchover.Move, m *switchover.Mirror) (found []switchover.Gate) {
 	for h := range s.Ledgers {
-		found = s.halves[h.Cluster].wavesGate(m)
+		found = s.byCluster[h.Cluster].wavesGate(m)
 		if len(found) > 0 {
 			break
 		}
@@ -52,8 +52,8 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 				"give all instances the same file"),
 		}
 	}
-	// Wait for waves that were removed from the configuration, but are still in the ledger. Such a wave would stay behind without clients,
-	// and the fronts would go on refusing its groups on the cluster that the clients move to.
+	// Wait until the waves that were removed from the configuration are gone from the ledger too. Such a wave would otherwise stay behind
+	// without clients. The fronts would then go on refusing the wave's groups on the cluster that the clients move to.
 	if ending := slices.DeleteFunc(slices.Clone(view.SwitchedMirrors()), func(wave string) bool {
 		return wavenote.MirrorOf(view, wave) != m.Mirror || !s.isRemovedWave(wave) || len(s.Partitions(wave)) > 0
 	}); len(ending) > 0 {
@@ -67,7 +67,7 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 	if len(unstored) > 0 || s.Selection(m.Mirror).Digest() != sel.Digest() {
 		return notYet("the waves of mirror "+sel.Mirror()+" are being set up", "check again in a moment")
 	}
-	coming := map[string]bool{}
+	reassigning := map[string]bool{}
 	stuck := map[string]bool{}
 	view.Each(func(p *ledger.Partition) {
 		if p.Record == nil || ledger.IsDrillTopic(p.Topic) || wavenote.MirrorOf(view, p.Record.Mirror) != sel.Mirror() {
@@ -80,12 +80,12 @@ func (s *Service) wavesGate(m *switchover.Mirror) []switchover.Gate {
 		case p.Stopped():
 			stuck[p.Topic] = true
 		default:
-			coming[p.Topic] = true
+			reassigning[p.Topic] = true
 		}
 	})
 	switch {
-	case len(coming) > 0:
-		return notYet("topic "+switchover.FirstFew(slices.Sorted(maps.Keys(coming)))+" is still being assigned to its wave",
+	case len(reassigning) > 0:
+		return notYet("topic "+switchover.FirstFew(slices.Sorted(maps.Keys(reassigning)))+" is still being assigned to its wave",
 			"check again in a moment")
 	case len(stuck) > 0:
 		return []switchover.Gate{
@@ -134,7 +134,7 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 		}
 	}
 	silent, starting := s.unreportedInstances(f, r.Mirror)
-	inputs, coming := s.unreadyInputs(r, e)
+	inputs, inputsTransient := s.unreadyInputs(r, e)
 	found := slices.Concat(silent, s.conflictProblems(r, recent, true), inputs, s.conflictProblems(r, old, false))
 	// Since is when the fronts began to observe their clients, and comes from the instances' reports in the ledger. If there are uses but
 	// Since is zero, no instance has stored a report yet, so the observation has only just begun.
@@ -159,11 +159,11 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 		}
 	}
 	g := switchover.GateOf(found...)
-	// A gate that fails only temporarily makes the switch wait instead of being refused. Waiting doesn't help with a recent conflict, or
-	// with an instance that still hasn't reported long after its start. Nor does waiting help if the clients read another mirror's topic
-	// whose copying is stuck (!coming).
+	// A gate that fails only temporarily makes the switch wait instead of being refused. But waiting doesn't help in three cases. A client
+	// has recently used something from which the switch would separate it. An instance still hasn't reported long after its start. Or the
+	// clients read another mirror's topic whose copying is stuck.
 	staysSilent := len(silent) > 0 && !starting
-	lasts := len(recent) > 0 || staysSilent || !coming
+	lasts := len(recent) > 0 || staysSilent || !inputsTransient
 	g.Name = "order"
 	g.Transient = g.Level == switchover.No && !lasts
 	return []switchover.Gate{g}
@@ -177,8 +177,8 @@ func describeObservation(since, now time.Time) string {
 }
 
 // unreportedInstances reports the running instances that have a front, but have not stored in the ledger what their clients use. An
-// instance of an earlier release never stores this, and would not refuse the moved topics on the source either. starting is true if all
-// these instances have only just started.
+// instance of an earlier release never stores such a report, and would not refuse the moved topics on the source either. starting is true
+// if all these instances have only just started.
 func (s *Service) unreportedInstances(f siblingIndex, mirror string) (_ []problem.Problem, starting bool) {
 	ids := map[string]bool{}
 	starting = true
@@ -269,19 +269,19 @@ func (s *Service) conflictRemedy(r switchover.Move, c waves.Conflict) problem.Te
 	return problem.Say("move the readers first with %s, or %s", s.SwitchCommand(c.Mirror, sites.Second), join)
 }
 
-// unreadyInputs reports the topics of other mirrors that the moving clients read, and whose copies are out of date. coming is true if all
-// of these problems will go away by themselves, as with a new partition.
-func (s *Service) unreadyInputs(r switchover.Move, e *waves.Topology) (found []problem.Problem, coming bool) {
+// unreadyInputs reports out-of-date copies of other mirrors' topics that the moving clients read. transient is true if all of these
+// problems will go away by themselves, as with a new partition.
+func (s *Service) unreadyInputs(r switchover.Move, e *waves.Topology) (found []problem.Problem, transient bool) {
 	if r.To == sites.First {
 		return nil, true
 	}
-	replaced, coming := s.replacedInputs(r.Mirror, e)
+	replaced, transient := s.replacedInputs(r.Mirror, e)
 	var stuck []string
 	for topic := range e.Inputs(r.Mirror) {
 		s.View.EachOf(topic, func(p *ledger.Partition) {
 			if !p.Flows() && !slices.Contains(replaced, topic) {
 				stuck = append(stuck, partkey.Of(topic, p.Partition).String())
-				coming = coming && headsForMirroring(p)
+				transient = transient && headsForMirroring(p)
 			}
 		})
 	}
@@ -302,7 +302,7 @@ func (s *Service) unreadyInputs(r switchover.Move, e *waves.Topology) (found []p
 		p.Advise("%s mirrors the new one instead", problem.Run("delete --mirror", e.Topics[topic], "--topic", topic))
 		found = append(found, p)
 	}
-	return found, coming
+	return found, transient
 }
 
 // headsForMirroring reports whether the copying of a partition will begin or resume without an operator's help.
@@ -310,14 +310,14 @@ func headsForMirroring(p *ledger.Partition) bool {
 	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Desired() == epoch.StateMirroring
 }
 
-// maxDeletionWait is how long a switch is prepared to wait until topics.delete_after deletes an outdated copy.
+// maxDeletionWait is how long a switch may wait for Lockstep to delete an outdated copy of a topic, under the setting topics.delete_after.
 const maxDeletionWait = time.Minute
 
-// replacedInputs returns the sorted topics of other mirrors that were deleted and created again on the source, and whose copies still have
-// the old topic's records. It considers only topics that stay on the source. coming is true if each such copy is about to be deleted, or if
-// the ledger doesn't say yet what happens to the copy.
-func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []string, coming bool) {
-	coming = true
+// replacedInputs finds other mirrors' topics that were deleted and created again on the source, while their copies still have the old
+// topic's records. It considers only topics that stay on the source, and returns them sorted. transient is true if each such copy is about
+// to be deleted, or if the ledger doesn't say yet what happens to the copy.
+func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []string, transient bool) {
+	transient = true
 	for _, f := range deletenote.All(s.View) {
 		if f.Recreated && e.Staying(mirror, f.Topic) && deletenote.Orphan(s.View, f.Topic) != nil {
 			m := s.Mirrors()[f.Mirror]
@@ -328,7 +328,7 @@ func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []str
 			aboutToGo := expiresSoon || f.Step == deletenote.Dropping
 			topics = append(topics, f.Topic)
 			// Waiting helps only if the deletion is near or under way (Dropping), and has not failed (Error).
-			coming = coming && f.Error == "" && aboutToGo
+			transient = transient && f.Error == "" && aboutToGo
 		}
 	}
 	// Topics fails only for an invalid pattern, and this selection has no pattern.
@@ -339,7 +339,7 @@ func (s *Service) replacedInputs(mirror string, e *waves.Topology) (topics []str
 		}
 	}
 	slices.Sort(topics)
-	return slices.Compact(topics), coming
+	return slices.Compact(topics), transient
 }
 
 // DescribeRemaining returns a message which says that the given waves are still on the source, and advice on how to move them.

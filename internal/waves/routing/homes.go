@@ -75,8 +75,8 @@ func (s *Service) selects(mirror, topic string) bool {
 	return m != nil && m.Topic(topic)
 }
 
-// Group returns the home of a group that the ledger lists as moved, or that matches a wave's patterns. Any other group may be new, or may
-// be one that stays on the source. For such a group, sure is false if this front's wave has moved and the rest of its mirror has not.
+// Group returns which cluster a group belongs to, if the ledger lists the group as moved or a wave's patterns match it. Any other group may
+// be new, or may stay on the source. For such a group, sure is false if this front's wave has moved and the rest of its mirror has not.
 func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	for _, mirror := range append([]string{h.mirror}, h.siblings...) {
 		if _, found := slices.BinarySearch(h.s.MoveSet(mirror).Groups, name); found && waves.Leaving(h.s.EffectiveState(mirror)) {
@@ -90,8 +90,8 @@ func (h homes) Group(name string) (_ waves.Home, sure bool) {
 	return waves.Home{}, !h.s.IsWave(h.mirror) || h.s.OnFirstCluster(h.mirror) || !h.s.OnFirstCluster(sel.Mirror())
 }
 
-// Find queries the source for the groups. A group belongs to the mirror that the waves are part of if the group exists on the source, or if
-// a client that has not moved has used the group.
+// Find queries the source to determine which cluster each group belongs to. A group stays with the rest of the mirror, outside all waves,
+// if the group exists on the source. The group also stays if a client that has not moved has used it.
 func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home, error) {
 	m, err := h.s.Mirror(h.mirror)
 	if err != nil {
@@ -108,8 +108,8 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 		})
 	}
 	for _, name := range groups {
-		// Look the group up again, because a wave may have adopted the group during the query. With two sites, a wave's new group is copied
-		// to the source, so its existence on the source would mislead.
+		// Look the group up again, because the group may have been assigned to a moved wave during the query. With two sites, such a wave's
+		// new group is copied to the source. So the group's existence on the source doesn't show that it belongs there.
 		if home, sure := h.Group(name); sure {
 			found[name] = home
 		} else if stays(name) && m.Waves != nil {
@@ -121,8 +121,8 @@ func (h homes) Find(ctx context.Context, groups []string) (map[string]waves.Home
 	return found, err
 }
 
-// Anchors implements [waves.Homes]. It queries the source, which keeps the groups' offsets for moved topics as they were at the topics'
-// switch.
+// Anchors implements [waves.Homes]. It reads the groups' committed offsets on the source. For a topic that has moved away, the source still
+// has the offsets from the time of the switch.
 func (h homes) Anchors(ctx context.Context, groups []string) (map[string]string, error) {
 	m, err := h.s.Mirror(h.mirror)
 	if err != nil {

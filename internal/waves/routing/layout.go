@@ -36,8 +36,8 @@ func (s *Service) AllFronts() map[string]switchover.Front { return s.Forward().l
 // Front returns this instance's front for a mirror or wave, or nil if there is none.
 func (s *Service) Front(mirror string) switchover.Front { return s.AllFronts()[mirror] }
 
-// Selection returns the definition of waves that is in effect for a mirror or a wave. It returns nil for a name that this instance doesn't
-// know.
+// Selection returns the waves' definitions that are in effect for a mirror, or for a wave's mirror. It returns nil for a name that this
+// instance doesn't know.
 func (s *Service) Selection(name string) *waves.Selection { return s.layout.Load().selections[name] }
 
 // IsWave reports whether name is one of the waves that are currently in effect.
@@ -78,29 +78,29 @@ func (s *Service) updateLayout() {
 // InitWave stores a new wave in the ledger, with a copy of its mirror's switch state.
 func (s *Service) InitWave(ctx context.Context, wave, mirror string) error {
 	own := s.State(wave)
-	whole := s.State(mirror)
-	if !whole.Settled() {
+	mirrorState := s.State(mirror)
+	if !mirrorState.Settled() {
 		return fmt.Errorf("mirror %s is being switched", mirror)
 	}
-	if err := s.TxnNotes(mirror).CopyTo(ctx, s.TxnNotes(wave), whole.Side); err != nil {
+	if err := s.TxnNotes(mirror).CopyTo(ctx, s.TxnNotes(wave), mirrorState.Side); err != nil {
 		return err
 	}
-	// If this ledger was created anew, the wave may already have its own sequence of switch states in the other ledger. The copied state
-	// must not refer to a later state than the other ledger has. Otherwise the other ledger would be considered lost, and would no longer
-	// follow any switch.
+	// If this ledger was created anew, the other cluster's ledger may already have its own sequence numbers for the wave's switch. The
+	// state that is copied from the mirror must not refer to a higher sequence number than the other ledger has. Otherwise the other ledger
+	// would be considered lost, and would no longer follow any switch.
 	if other := s.Cluster.Other(); s.HasOwnState(wave, other) && s.States(wave).ClientsPer(other) == other {
-		whole.LeaderSeq = min(whole.LeaderSeq, s.Stored(wave, other).Seq)
+		mirrorState.LeaderSeq = min(mirrorState.LeaderSeq, s.Stored(wave, other).Seq)
 	}
-	if next, differs := waves.Inherit(own.Switch, whole.Switch); differs {
-		if err := s.Store(ctx, wave, ledger.Switch{Switch: next, By: whole.By}); err != nil {
+	if next, differs := waves.Inherit(own.Switch, mirrorState.Switch); differs {
+		if err := s.Store(ctx, wave, ledger.Switch{Switch: next, By: mirrorState.By}); err != nil {
 			return err
 		}
 	}
 	return s.Writer.PutNotes(ctx, wavenote.WaveNote.New(wave, wavenote.Wave{Of: mirror}))
 }
 
-// isRemovedWave reports whether a name in the ledger belongs to a wave that no instance has in its configuration any more, and whose topics
-// its mirror can take back. For that, the wave's clients must be on the same cluster as the mirror's clients.
+// isRemovedWave reports whether a wave in the ledger has been removed from every instance's configuration, and its mirror can take the
+// wave's topics back. For that, the wave's clients must be on the same cluster as the mirror's clients.
 func (s *Service) isRemovedWave(wave string) bool {
 	mirror := wavenote.MirrorOf(s.View, wave)
 	sel := s.Selection(mirror)
@@ -138,8 +138,9 @@ func (s *Service) retireRemovedWaves(ctx context.Context) error {
 		// next and own are the switch states of the mirror and of the wave. Raise is what a front adds to the leader epochs. The wave's
 		// clients would ignore metadata with lower epochs than they have seen, so the mirror must add at least as much (W11).
 		raisesLess := next.Raise < own.Raise
-		// A failed-over partition accepts writes only if the sequence number (Seq) of its switch is at least the number at which the
-		// failover was ordered. So the wave's remaining partitions would become read-only under a mirror with a lower number.
+		// A failed-over partition accepts writes only once its switch has reached the sequence number (Seq) at which the failover was
+		// ordered. The wave's remaining partitions are about to be handed over to the mirror. They would become read-only if the mirror's
+		// sequence number were lower than the wave's.
 		stateBehind := left && next.Side == epoch.SideDestination && next.Seq < own.Seq
 		if raisesLess || stateBehind {
 			next.Seq++
@@ -161,7 +162,7 @@ func (s *Service) retireRemovedWaves(ctx context.Context) error {
 	return nil
 }
 
-// checkSameWaves returns an error if this instance's definition of the waves differs from that of the instance that drives the mirror's
+// checkSameWaves returns an error unless this instance has the same definition of the waves as the instance that drives the mirror's
 // switch.
 func (s *Service) checkSameWaves(mirror string) error {
 	sel := s.Selection(mirror)

@@ -21,8 +21,8 @@ import (
 )
 
 // A mirror's clients may read topics of the source's other mirrors and waves. The switch doesn't fail those topics over, so no final sync
-// of group offsets covers them. Instead, the switch itself waits until the copies have every record that the clients have read, and then
-// copies the groups' offsets for those topics (W31).
+// of group offsets covers them. Instead, the switch itself waits until the copies have every record that the clients have read. The switch
+// then copies the groups' offsets for those topics (W31).
 
 // MoveScope describes what a switch must handle besides a mirror's own topics, when the source has other mirrors or waves. It has the
 // consumer groups that move with the clients, and the other mirrors' topics that the clients read.
@@ -81,7 +81,8 @@ func (s *Service) Moves(mirror string) func(group string) bool {
 	}
 }
 
-// StoreMoveSet writes a mirror's [wavenote.MoveSet] to the ledger, unless the ledger already has the same value.
+// StoreMoveSet writes to the ledger which groups move with a mirror's clients, and which other mirrors' topics the clients read. It writes
+// nothing if the ledger already has the same value.
 func (s *Service) StoreMoveSet(ctx context.Context, mirror string, set wavenote.MoveSet) error {
 	if reflect.DeepEqual(set, *s.MoveSet(mirror)) {
 		return nil
@@ -109,9 +110,9 @@ func (s *Service) DismissMovedMembers(ctx context.Context, mirror string, left e
 	return err
 }
 
-// StoreEnds stores in the ledger the source's end offsets of the topics that stay on the source, so that moved clients never see a lower
-// end offset on the copies. It runs while a mirror's clients wait for their switch. It skips a partition whose leader doesn't respond in
-// time, because another mirror's partition must not delay the switch.
+// StoreEnds stores in the ledger the current end offsets of the topics that stay on the source. Clients that move are then never shown a
+// lower end offset on the copies. StoreEnds runs while a mirror's clients wait for their switch. It skips a partition whose leader doesn't
+// respond in time, because another mirror's partition must not delay the switch.
 func (s *Service) StoreEnds(ctx context.Context, m *switchover.Mirror, e *waves.Topology) error {
 	topics := slices.DeleteFunc(slices.Sorted(maps.Keys(e.Topics)), func(topic string) bool { return !e.Staying(m.Mirror, topic) })
 	if len(topics) == 0 {

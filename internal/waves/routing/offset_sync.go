@@ -13,15 +13,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/ends"
 )
 
-// offsetSyncInterval is the time between two syncs of the offsets that moved groups have committed for topics that stay on the first
-// cluster.
+// offsetSyncInterval is how often the offsets of moved groups are copied back to the cluster that the groups have left. This concerns only
+// the offsets for topics that stay on that cluster.
 const offsetSyncInterval = 5 * time.Second
 
-// SyncInputOffsets periodically copies moved groups' offsets from the second cluster back to the first, for the topics that stay on the
-// first cluster. No mirror copies these offsets, because the topics are mirrored in the opposite direction. Without this sync, a loss of
-// the second cluster would set the groups back to their offsets at the time of their switch.
+// SyncInputOffsets periodically copies moved groups' offsets back to the cluster that the groups have left, for the topics that stay on
+// that cluster. No mirror copies these offsets, because the topics are mirrored in the opposite direction. Without this sync, a loss of the
+// groups' new cluster would set the groups back to their offsets at the time of their switch.
 //
-// s must be the Service of the first cluster.
+// s must be the Service of the cluster that the groups have left (the first cluster).
 func (s *Service) SyncInputOffsets(ctx context.Context, mirror string) {
 	second := s.Forward()
 	var carried groupmove.Snapshot
@@ -61,7 +61,7 @@ func (s *Service) hasLowestID() bool {
 	})
 }
 
-// awaitOutput waits until the moved waves' topics are copied to s's cluster, up to the end offsets that the other cluster has now (R9).
+// awaitOutput waits until s's cluster has a copy of everything that the moved waves have written so far on the other cluster (R9).
 func (s *Service) awaitOutput(ctx context.Context, mirror string) error {
 	m, err := s.Mirror(mirror)
 	if err != nil {

@@ -25,10 +25,10 @@ type groupTopics struct {
 	at     time.Time
 }
 
-// requestedMirrors returns the mirrors that an operator's request about waves applies to. These are all mirrors with a front if name is
-// empty, and otherwise the named mirror or the named wave's mirror.
+// requestedMirrors returns the mirrors that an operator's request about waves applies to. An empty name selects all mirrors that have a
+// front. A mirror's name selects that mirror, and a wave's name selects the wave's mirror.
 func (s *Service) requestedMirrors(name string) ([]string, error) {
-	// This instance's own front appears in the ledger only after a short delay.
+	// Check this instance's own fronts too, because they appear in the ledger only after a short delay.
 	hasFront := func(m string) bool { return s.HasFront(m) || s.Front(m) != nil }
 	if name == "" {
 		return slices.DeleteFunc(slices.Sorted(maps.Keys(s.layout.Load().selections)), func(m string) bool {
@@ -115,8 +115,8 @@ func (s *Service) buildProposal(ctx context.Context, p *switchover.Proposal) {
 		p.Warnings = append(p.Warnings,
 			fmt.Sprintf("some clients are missing, because an instance keeps at most %d uses of names", waves.MaxUses))
 	}
-	unwatched, _ := s.unreportedInstances(f, p.Mirror)
-	for _, silent := range unwatched {
+	unreported, _ := s.unreportedInstances(f, p.Mirror)
+	for _, silent := range unreported {
 		p.Warnings = append(p.Warnings, silent.Cause)
 	}
 }

@@ -12,16 +12,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/waves"
 )
 
-// Options connects the routing [Service] to this instance's fronts. Only the Service of the second cluster, to which the waves move, uses
-// the options. Uses and Split may be nil if the instance has no fronts.
+// Options connects the routing [Service] to this instance's fronts. An instance has a Service for each cluster with a ledger, and only the
+// Service of the cluster that the waves move to uses the options. Uses and Split may be nil if the instance has no fronts.
 type Options struct {
 	Fronts map[string]switchover.Front // by mirror
-	// Split applies a definition of waves to the front of the waves' mirror, and returns the fronts of the waves.
+	// Split applies the waves' definitions to their mirror's front, and returns a front for each wave.
 	Split func(*waves.Selection) map[string]switchover.Front
 	// Uses is the table in which the fronts store which topics and groups their clients use.
 	Uses *waves.Table
-	// Adopted has the topics that belong to a wave because the wave's clients created them. The Service updates Adopted from the ledger,
-	// and the mirrors' selections read it. It may be nil.
+	// Adopted has the topics that belong to a wave because the wave's clients created them. The Service updates Adopted from the ledger.
+	// Each mirror's [waves.Selection] reads Adopted when it assigns a topic to a wave. Adopted may be nil.
 	Adopted *waves.Adoptions
 }
 
@@ -32,8 +32,8 @@ type Options struct {
 // fronts' rules, and the second cluster's ledger stores the fronts' observations.
 type Service struct {
 	*switchover.ClusterPart
-	o      Options
-	halves *[2]*Service
+	o         Options
+	byCluster *[2]*Service
 
 	rulesMu   sync.Mutex // serialises changes to the fronts' rules
 	layout    atomic.Pointer[frontLayout]
@@ -47,22 +47,22 @@ type Service struct {
 
 // New returns a Service for each of p's clusters that has a ledger. A Service does nothing until Run is called.
 func New(p *switchover.ClusterPair, o Options) [2]*Service {
-	var halves [2]*Service
+	var byCluster [2]*Service
 	for h := range p.Ledgers {
-		s := &Service{ClusterPart: h, halves: &halves, groupTopics: map[string]groupTopics{}, claimCache: map[claimCacheKey]time.Time{}}
+		s := &Service{ClusterPart: h, byCluster: &byCluster, groupTopics: map[string]groupTopics{}, claimCache: map[claimCacheKey]time.Time{}}
 		if h.Cluster == sites.Second {
 			s.o = o
 		}
 		s.layout.Store(&frontLayout{fronts: s.o.Fronts, replaced: make(chan struct{})})
-		halves[h.Cluster] = s
+		byCluster[h.Cluster] = s
 	}
-	return halves
+	return byCluster
 }
 
 // Forward returns the Service of the second cluster, to which the waves move.
-func (s *Service) Forward() *Service { return s.halves[sites.Second] }
+func (s *Service) Forward() *Service { return s.byCluster[sites.Second] }
 
-// SetMirrors replaces the mirrors into s's cluster, and puts their waves into effect.
+// SetMirrors replaces the set of mirrors that copy into s's cluster, and puts their waves into effect.
 func (s *Service) SetMirrors(mirrors map[string]*switchover.Mirror) {
 	s.ClusterPart.SetMirrors(mirrors)
 	s.rulesMu.Lock()
@@ -80,8 +80,8 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// Direction returns the names of the other cluster and of s's cluster, as the source and the destination. The names are empty unless the
-// configuration gives the clusters names.
+// Direction returns the direction of mirroring into s's cluster, as the names of the source and the destination. The names are empty unless
+// the configuration gives the clusters names.
 func (s *Service) Direction() sites.Direction {
 	w := sites.Direction{From: s.Names[s.Cluster.Other()], To: s.Names[s.Cluster]}
 	if len(s.Selection(s.Whole).Waves()) > 0 {

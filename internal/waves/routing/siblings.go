@@ -52,9 +52,9 @@ func (s *Service) buildSiblingIndex(least int) (f siblingIndex) {
 		if m := mirrors[name]; m != nil {
 			f.sources[name] = slices.Clone(m.Bootstrap)
 		}
-		if along, _ := wavenote.MoveSetNote.Shared(view, name); along != nil {
+		if moveSet, _ := wavenote.MoveSetNote.Shared(view, name); moveSet != nil {
 			// An unreadable note can be ignored, because the partitions' ledger entries have the same cluster id.
-			known(name, along.Cluster)
+			known(name, moveSet.Cluster)
 		}
 	}
 	view.Each(func(p *ledger.Partition) {
@@ -126,13 +126,13 @@ func (s *Service) SetRules() (ruled bool) {
 // MoveSet returns the ledger note that lists the groups which move with a mirror. It returns an empty value if the note is missing or
 // unreadable. The fronts then don't refuse the mirror's groups on the source, but they still refuse the mirror's topics.
 func (s *Service) MoveSet(mirror string) *wavenote.MoveSet {
-	along, _ := wavenote.MoveSetNote.Shared(s.View, mirror)
-	return cmp.Or(along, &wavenote.MoveSet{})
+	moveSet, _ := wavenote.MoveSetNote.Shared(s.View, mirror)
+	return cmp.Or(moveSet, &wavenote.MoveSet{})
 }
 
-// keepRules updates the fronts' rules periodically, because some changes come without a new switch state. In particular, a switch includes
-// new topics while it is FENCED. The fronts must refuse those topics before the switch compares the clusters, so keepRules polls faster in
-// that state.
+// keepRules keeps the fronts' lists of refused topics and groups up to date. It polls, because some changes come without a new switch
+// state. In particular, a switch can gain newly created topics while it is FENCED. The fronts must refuse those topics before the switch
+// compares the clusters, so keepRules polls faster in that state.
 func (s *Service) keepRules(ctx context.Context) {
 	fenced := func(mirror string) bool { return s.State(mirror).Step == epoch.SwitchFenced }
 	for ctx.Err() == nil {
@@ -146,9 +146,12 @@ func (s *Service) keepRules(ctx context.Context) {
 	}
 }
 
-// CloseSource does this instance's work for a switch in the state FENCED, apart from the work of the switching mirror's own front. It waits
-// for the siblings' fronts and for the syncs of groups to settle, and stores the clients' latest uses in the ledger. The fronts' new rules
-// must already be in effect.
+// CloseSource makes sure that no earlier write can still reach the topics and groups that are leaving the source. It is called on each
+// instance when a mirror's switch is FENCED, after the fronts have got their new rules.
+//
+// CloseSource waits for the writes that the fronts of other mirrors and waves have already accepted, and for the mirrors' pending offset
+// commits. It then stores in the ledger which topics and groups the switching clients have newly used. It doesn't handle the switching
+// mirror's own front.
 func (s *Service) CloseSource(ctx context.Context, mirror string, st ledger.Switch) error {
 	if err := s.checkSameWaves(mirror); err != nil && !s.IsForeign(st) {
 		return err
@@ -181,8 +184,8 @@ func (s *Service) SiblingsIdle(mirror string) bool {
 	return !slices.ContainsFunc(s.Siblings(mirror), func(name string) bool { return s.State(name).State() != "FREE" })
 }
 
-// WithoutMovedGroups returns m, or a copy of m that excludes the groups which the switch of another mirror or wave has moved to the
-// destination.
+// WithoutMovedGroups returns the mirror m without the groups that another mirror or wave has moved to the destination. It doesn't change m,
+// and returns a copy if there are such groups.
 func (s *Service) WithoutMovedGroups(m *switchover.Mirror) *switchover.Mirror {
 	var gone MoveScope
 	for _, name := range s.Siblings(m.Mirror) {

@@ -32,17 +32,17 @@ import (
 // the ledger note which says that a wave has adopted the topic.
 
 const (
-	// rivalWait is how long a front that claims a topic's name for the source waits until a competing claim for the destination wins or is
-	// withdrawn.
+	// rivalWait is how long a front waits when it reserves a new topic's name for the source, and finds a competing reservation for the
+	// destination. In this time, the competing reservation should either win or be withdrawn.
 	rivalWait = time.Second
-	// claimCacheTime is how long an instance reuses the result of a claim to a topic's name. Clients request a missing topic several times
-	// a second.
+	// claimCacheTime is how long an instance reuses the result of reserving a new topic's name. The cache is needed because clients request
+	// a missing topic several times a second.
 	claimCacheTime = timing.TopicReservationTTL / 8
 )
 
 var errContested = errors.New("a client on the other cluster has just asked for a topic of that name")
 
-// isUnassigned reports whether the mirror would copy a topic that is not in the ledger yet and belongs to no wave. Nothing determines on
+// isUnassigned reports whether a topic is new to the ledger, belongs to no wave, and would be copied by the mirror. Nothing determines on
 // which cluster such a topic must be created.
 func (h homes) isUnassigned(name string) bool {
 	s := h.s
@@ -83,8 +83,9 @@ func (h homes) needsClaims() bool {
 	return slices.ContainsFunc(sel.Waves(), func(wave string) bool { return waves.Leaving(s.EffectiveState(wave)) })
 }
 
-// Birthplace implements [waves.Homes]. A moved wave that has no patterns for topics can't create topics on the destination. The reason is
-// that such a client, for example an admin console, creates topics for other clients.
+// Birthplace returns which cluster a new topic would belong to, as [waves.Homes] describes. The clients of a moved wave can't create topics
+// on the destination if the wave has no patterns for topics. The reason is that such a client, for example an admin console, creates topics
+// for other clients.
 func (h homes) Birthplace(name string) (_ waves.Home, sure bool) {
 	sel := h.s.Selection(h.mirror)
 	if sel == nil || !h.isUnassigned(name) {
@@ -166,8 +167,8 @@ func (c *nameClaim) assign(mirror string, side epoch.Side, has func(topic string
 	return len(c.undecided) < before
 }
 
-// assignAdopted assigns each undecided topic that a wave has adopted to that wave. It reads the ledger notes directly, because c.sel may
-// not have the latest adoptions yet.
+// assignAdopted handles the undecided topics that the ledger has already assigned to a wave, because the wave's clients created them. It
+// reads the ledger notes directly, because c.sel may not have the latest assignments yet.
 func (c *nameClaim) assignAdopted() {
 	for _, wave := range c.sel.Waves() {
 		if c.assign(wave, c.s.EffectiveState(wave).Side, func(topic string) bool { return wavenote.HasAdopted(c.s.View, wave, topic) }) {
@@ -176,8 +177,8 @@ func (c *nameClaim) assignAdopted() {
 	}
 }
 
-// assignExisting assigns each undecided topic that exists on the source to the source. It assigns the topics that waves have adopted first,
-// because with two sites the source has copies of those topics.
+// assignExisting decides that each undecided topic which exists on the source belongs to the source. But it first handles the topics that
+// the ledger has assigned to a wave, because with two sites the source has copies of those topics.
 func (c *nameClaim) assignExisting(ctx context.Context) error {
 	onSource, err := ask.Topics(ctx, c.m.Source, c.undecided...)
 	c.assignAdopted()
@@ -191,9 +192,9 @@ func (c *nameClaim) assignExisting(ctx context.Context) error {
 	return nil
 }
 
-// storeClaims stores a claim in the ledger for each undecided topic that the other cluster has not claimed. If it has stored any claim, it
-// then reads the ledger to its end, so the result now includes all earlier claims.
-func (c *nameClaim) storeClaims(ctx context.Context) (own map[string]*ledger.Note, now ledger.SyncedView, err error) {
+// storeClaims reserves in the ledger the name of each undecided topic, unless the name is reserved for the other cluster. If it has stored
+// any reservation, it then reads the ledger to its end. synced then includes all earlier reservations.
+func (c *nameClaim) storeClaims(ctx context.Context) (own map[string]*ledger.Note, synced ledger.SyncedView, err error) {
 	own = map[string]*ledger.Note{}
 	rivals := c.rivalClaims(c.s.View)
 	var notes []*ledger.Note
@@ -205,9 +206,9 @@ func (c *nameClaim) storeClaims(ctx context.Context) (own map[string]*ledger.Not
 	}
 	err = c.s.Writer.PutNotes(ctx, notes...)
 	if err == nil && len(notes) > 0 {
-		now, err = c.s.View.Sync(ctx, time.Now())
+		synced, err = c.s.View.Sync(ctx, time.Now())
 	}
-	return own, now, err
+	return own, synced, err
 }
 
 func (c *nameClaim) rivalClaims(v *ledger.View) map[string]bool {
@@ -218,14 +219,15 @@ func (c *nameClaim) claimForSource(ctx context.Context) error {
 	c.assignAdopted()
 	c.assign(c.sel.Mirror(), c.side, func(topic string) bool { return c.s.isCached(claimCacheKey{won: topic}) })
 	began := time.Now()
-	own, now, err := c.storeClaims(ctx)
+	own, synced, err := c.storeClaims(ctx)
 	if err != nil || len(own) == 0 {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, rivalWait)
 	defer cancel()
 	c.s.View.Until(ctx, func() bool {
-		rivals := c.rivalClaims(now.View()) // A winning claim stays in the ledger, so a claim that has disappeared was withdrawn.
+		// A winning reservation stays in the ledger. So if a competing reservation has disappeared, it was withdrawn.
+		rivals := c.rivalClaims(synced.View())
 		c.assignAdopted()
 		c.assign(c.sel.Mirror(), c.side, func(topic string) bool {
 			won := own[topic] != nil && !rivals[topic]
@@ -243,11 +245,11 @@ func (c *nameClaim) claimForWave(ctx context.Context) error {
 	if err := c.assignExisting(ctx); err != nil {
 		return err
 	}
-	own, now, err := c.storeClaims(ctx)
+	own, synced, err := c.storeClaims(ctx)
 	if err != nil || len(own) == 0 {
 		return err
 	}
-	rivals := c.rivalClaims(now.View())
+	rivals := c.rivalClaims(synced.View())
 	c.assignAdopted()
 	var notes []*ledger.Note
 	for _, topic := range c.undecided {
@@ -318,8 +320,8 @@ func (s *Service) isCached(o claimCacheKey) bool {
 	return time.Since(s.claimCache[o]) < claimCacheTime
 }
 
-// expireClaims deletes from the ledger the claims to topic names that have expired. It measures a claim's age from when this instance first
-// read the claim, so the instances' clocks need not agree.
+// expireClaims deletes expired reservations of topic names from the ledger. It measures a reservation's age from when this instance first
+// read it, so the instances' clocks need not agree.
 func (w *usagePublisher) expireClaims(ctx context.Context) error {
 	s := w.s
 	seen := map[string]time.Time{}

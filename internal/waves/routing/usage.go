@@ -18,8 +18,8 @@ import (
 // publishInterval is how often an instance checks whether its clients use new topics or groups, and writes these to the ledger.
 const publishInterval = 2 * time.Second
 
-// publishedUses is the set of clients' uses of topics, groups and transactional ids that this instance last wrote to the ledger. It shows
-// which uses are new and must still be written. The field Last of each key is zero.
+// publishedUses is the set of observations, such as "client C writes topic T", that this instance last wrote to the ledger. It shows which
+// observations are new and must still be written. The field Last of each key is zero.
 type publishedUses map[waves.Use]bool
 
 func (t *publishedUses) lacks(u waves.Use) bool {
@@ -88,8 +88,8 @@ func (s *Service) topology(f siblingIndex, mirror string, uses []waves.Use) *wav
 	return e
 }
 
-// publishNewUses writes to the ledger the uses by a mirror's clients that this instance has not written yet. The mirror's switch is making
-// these clients' requests wait, so no further uses can appear.
+// publishNewUses writes to the ledger any topics, groups and transactional ids that a mirror's clients have newly used on this instance.
+// The mirror's switch is making these clients' requests wait, so the list is complete.
 func (s *Service) publishNewUses(ctx context.Context, mirror string) error {
 	now := time.Now()
 	known := s.published.Load()
@@ -106,12 +106,13 @@ func (s *Service) publishNewUses(ctx context.Context, mirror string) error {
 }
 
 // usagePublisher is the background loop that writes to the ledger which topics and groups this instance's clients use, for the other
-// instances to read. The loop also removes obsolete waves and expired claims to topic names from the ledger.
+// instances to read. The loop also removes obsolete waves and expired reservations of topic names from the ledger.
 type usagePublisher struct {
-	s           *Service
-	earlier     wavenote.Usage // the times Since and Missed of earlier observations; their uses are in the table
+	s *Service
+	// earlier has only the times Since and Missed of earlier observations. The observations themselves are in the table Options.Uses.
+	earlier     wavenote.Usage
 	publishedAt time.Time
-	claims      map[string]time.Time // when this instance first read each claim to a topic's name
+	claims      map[string]time.Time // when this instance first read each reservation of a topic's name
 }
 
 func (w *usagePublisher) run(ctx context.Context) {
@@ -187,8 +188,8 @@ func (w *usagePublisher) discardUses(ctx context.Context) error {
 	return nil
 }
 
-// inherit adds to this instance's table the uses from the ledger notes of this instance's previous process, and of instances that are gone.
-// It returns tombstones for the notes that this instance's own note replaces.
+// inherit takes over what terminated processes had observed of their clients. It reads the ledger notes of this instance's previous
+// process, and of instances that are gone. It returns tombstones for the notes that this instance's own note replaces.
 func (w *usagePublisher) inherit(now time.Time) (taken []*ledger.Note) {
 	s := w.s
 	heir := !slices.ContainsFunc(s.View.Instances(), func(i *ledger.Instance) bool {
@@ -219,8 +220,8 @@ func (w *usagePublisher) inherit(now time.Time) (taken []*ledger.Note) {
 	return taken
 }
 
-// adoptGroups adds the groups that clients have begun to use after their switch to the ledger's list of the groups that moved with that
-// switch.
+// adoptGroups updates the ledger's list of the groups that have moved with each switched mirror or wave. It adds the groups that the
+// clients have begun to use since their switch.
 func (s *Service) adoptGroups(ctx context.Context) error {
 	f := s.siblingIndex()
 	for _, mirror := range f.names {

@@ -9,12 +9,12 @@ import (
 var EndsNote = ledger.Declare[Ends]("switch-ends", ledger.PerMirror, "4598f4ab").Loose()
 
 // Ends has the end offsets that other mirrors' topics had on the source when one mirror's clients were switched, by topic name. The proxy
-// reports at least these offsets to the moved clients. So the clients never see an end offset go back while a copy lags, or waits for an
-// open transaction.
+// reports at least these offsets to the moved clients. So the clients never see an end offset go back, even if a copy lags or is held up by
+// an open transaction.
 type Ends map[string]TopicEnds
 
-// TopicEnds has the end offsets that one topic had on the source at the switch of another mirror or wave, so that moved clients are never
-// shown lower ones. It covers only the partitions whose copies may have been lagging.
+// TopicEnds has the end offsets that one topic had on the source when the clients of another mirror or wave were switched. The moved
+// clients are never shown lower offsets for the topic's copy. TopicEnds covers only the partitions whose copies may have been lagging.
 type TopicEnds struct {
 	ID         ledger.ID     `json:"id"`
 	Partitions map[int32]End `json:"partitions"`

@@ -10,9 +10,9 @@ import (
 // MoveSetNote holds the groups that move with a mirror's clients, and the other mirrors' topics that these clients read.
 var MoveSetNote = ledger.Declare[MoveSet]("switch-along", ledger.PerMirror, "d50186c5").Loose()
 
-// MoveSet is the ledger note that lists the consumer groups which move in a mirror's switch, and the other mirrors' topics that the moving
-// clients read. It is written before the switch reaches FENCED, if the source has other mirrors or waves. It is stored in the same ledger
-// partition as the switch's state.
+// MoveSet is the ledger note that lists which consumer groups move in a mirror's switch. It also lists the other mirrors' topics that the
+// moving clients read. The note is written before the switch reaches FENCED, if the source has other mirrors or waves. It is stored in the
+// same ledger partition as the switch's state.
 type MoveSet struct {
 	Cluster string   `json:"cluster"`          // the source's cluster id
 	Groups  []string `json:"groups,omitempty"` // sorted
@@ -29,8 +29,8 @@ type Sibling struct {
 	*MoveSet
 }
 
-// Siblings returns the other mirrors and waves of the given mirror's source that have a [MoveSet] in the ledger. cluster is the source's
-// cluster id.
+// Siblings returns the other mirrors and waves that have the same source as the given mirror. It includes only those for which the ledger
+// lists the groups that move ([MoveSet]). cluster is the source's cluster id.
 func Siblings(v *ledger.View, mirror, cluster string) (all []Sibling) {
 	for _, name := range v.SwitchedMirrors() {
 		if name == mirror {
@@ -38,16 +38,16 @@ func Siblings(v *ledger.View, mirror, cluster string) (all []Sibling) {
 		}
 		// If the note is unreadable, the sibling's groups are synced as if they had not moved. That is safe, because the sync never
 		// overwrites what a group's members commit.
-		if along, _ := MoveSetNote.Shared(v, name); along != nil && along.Cluster == cluster {
-			all = append(all, Sibling{name, v.Switch(name), along})
+		if moveSet, _ := MoveSetNote.Shared(v, name); moveSet != nil && moveSet.Cluster == cluster {
+			all = append(all, Sibling{name, v.Switch(name), moveSet})
 		}
 	}
 	return all
 }
 
-// MovedGroups returns the sorted groups that have left the source with one of the siblings, or whose sibling's switch has reached FENCED.
-// It omits the groups of an unfinished switch from a lost source. Such a switch copies no offsets itself, so the normal sync of its groups
-// must go on until the switch ends.
+// MovedGroups returns the groups that the switches of the given mirrors and waves have moved away from the source, sorted. A group counts
+// as moved once its switch has reached FENCED. MovedGroups omits the groups of an unfinished switch from a lost source. Such a switch
+// copies no offsets itself, so the normal sync of its groups must go on until the switch ends.
 func MovedGroups(siblings []Sibling) (groups []string) {
 	for _, s := range siblings {
 		if waves.Leaving(s.Switch.Switch) && !s.Switch.Lost {

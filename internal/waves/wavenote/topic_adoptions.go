@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// adoptedNote holds that a wave has adopted a topic. A wave adopts a topic that matches no wave's patterns if, after the wave's switch, one
-// of its clients creates the topic or is the first to write to it.
+// adoptedNote holds that a wave has adopted a topic. Only a topic that matches no wave's patterns can be adopted. A moved wave adopts such
+// a topic when one of its clients creates the topic, or is the first to write to it.
 var adoptedNote = ledger.Declare[time.Time]("wave-topic.*", ledger.PerMirror, "14f2fcff")
 
 // Adopt returns the ledger note that assigns a topic to a wave. An instance that has read a later state of the wave's switch is sure to
@@ -22,8 +22,8 @@ func HasAdopted(v ledger.Notes, wave, topic string) bool {
 	return adoptedNote.With(topic).Find(v, wave) != nil
 }
 
-// JustAdopted returns the wave that has adopted a topic within the last minute, or "". It ignores older adoptions, because the
-// configuration may since have assigned the topic to another wave.
+// JustAdopted returns the wave to which a new topic was assigned within the last minute because the wave's client created it, or "". It
+// ignores older assignments, because the configuration may since have given the topic to another wave.
 func JustAdopted(v *ledger.View, topic string) string {
 	for _, n := range adoptedNote.With(topic).All(v) {
 		if at, _ := adoptedNote.Read(n); at != nil && time.Since(*at) < time.Minute {
@@ -34,8 +34,8 @@ func JustAdopted(v *ledger.View, topic string) string {
 	return ""
 }
 
-// Adopted maps each adopted topic to the wave that has adopted it. If two waves have created the same topic at once, the wave whose name
-// sorts first gets the topic.
+// Adopted returns the topics that belong to a wave because the wave's clients created them, with the wave of each. If two waves have
+// created the same topic at once, the wave whose name sorts first gets the topic.
 func Adopted(v *ledger.View) map[string]string {
 	waves := map[string]string{}
 	prefix := adoptedNote.With("").Name()

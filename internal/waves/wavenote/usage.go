@@ -14,9 +14,9 @@ import (
 var (
 	// usesNote holds what the clients of an instance's fronts write and read.
 	usesNote = ledger.Declare[usesValue]("uses", ledger.PerInstance, "d50186c5").Loose()
-	// newUsesNote holds the latest uses by a mirror's clients when their switch reached FENCED. It has only the uses that the instance had
-	// not stored yet. The note's id is the mirror's name, so whoever has read the instance's acknowledgement of FENCED has read this note
-	// too.
+	// newUsesNote holds what a mirror's clients had newly used on an instance when their switch reached FENCED. It has only the topics,
+	// groups and transactional ids that the instance had not stored yet. The note's id is the mirror's name. So any instance that has read
+	// the writer's acknowledgement of FENCED has read this note too.
 	newUsesNote = ledger.Declare[usesValue]("uses-new.*", ledger.PerInstance, "d50186c5").Loose()
 )
 
@@ -75,7 +75,7 @@ func (s *usesValue) usage() Usage {
 	return out
 }
 
-// buildNote encodes s as a ledger note. It drops the oldest uses until the note fits the ledger's size limit.
+// buildNote encodes s as a ledger note. It drops the oldest observations until the note fits the ledger's size limit.
 func buildNote(subject ledger.Subject[usesValue], id string, s Usage, now time.Time) *ledger.Note {
 	uses := waves.Merge(s.Uses)
 	slices.SortStableFunc(uses, func(a, b waves.Use) int { return b.Last.Compare(a.Last) })
@@ -107,19 +107,19 @@ func buildNote(subject ledger.Subject[usesValue], id string, s Usage, now time.T
 	}
 }
 
-// Note returns the ledger note with all uses that an instance has observed.
+// Note returns the ledger note that lists all topics, groups and transactional ids that an instance's clients use.
 func Note(instance string, s Usage, now time.Time) *ledger.Note {
 	return buildNote(usesNote, instance, s, now)
 }
 
-// NewUses returns the ledger note with the latest uses by a mirror's clients. An instance writes this note before it acknowledges that the
-// mirror's switch is FENCED.
+// NewUses returns the ledger note that lists the topics, groups and transactional ids that a mirror's clients have newly used. An instance
+// writes this note before it acknowledges that the mirror's switch is FENCED.
 func NewUses(instance, mirror string, s Usage, now time.Time) *ledger.Note {
 	return buildNote(newUsesNote.With(url.PathEscape(instance)), mirror, s, now)
 }
 
-// HasReported reports whether an instance has stored its clients' uses in the ledger since it started. An instance of an earlier release
-// never stores them.
+// HasReported reports whether an instance has stored in the ledger, since it started, which topics and groups its clients use. An instance
+// of an earlier release never does so.
 func HasReported(v ledger.Notes, i *ledger.Instance) bool {
 	s, _ := usesNote.Shared(v, i.ID) // An unreadable note counts as missing.
 	return s != nil && !s.At.Before(i.Started)
@@ -135,8 +135,8 @@ type UsageNote struct {
 	value *usesValue // nil if the note is unreadable
 }
 
-// Usage returns the uses in the note. An unreadable note could contain any use, so Usage then sets Missed to now, as if uses had been
-// dropped.
+// Usage returns the observations in the note. If the note is unreadable, Usage only sets Missed to now, so that the checks treat the
+// observations as incomplete.
 func (s UsageNote) Usage(now time.Time) Usage {
 	if s.value == nil {
 		return Usage{Missed: now}

@@ -62,11 +62,11 @@ func HandlesTopic(v *ledger.View, s *waves.Selection, name, topic string) (has b
 	return has
 }
 
-// SelectionKey is the key under which an instance publishes the hash of a mirror's waves, among the hashes of the mirror's configuration in
-// the ledger.
+// SelectionKey is the key for the hash of a mirror's waves. Each instance stores hashes of its mirrors' configuration in the ledger, and
+// this hash is one of them.
 const SelectionKey = "waves"
 
-// InstancesWithOtherWaves returns the running instances that have s's mirror in their configuration, but with other waves than s.
+// InstancesWithOtherWaves returns the running instances that are configured with the same mirror as s, but with different waves.
 func InstancesWithOtherWaves(v *ledger.View, s *waves.Selection, now time.Time) (ids []string) {
 	for _, i := range v.Instances() {
 		if theirs, ok := i.Mirrors[s.Mirror()]; ok && now.Before(i.Lease) && theirs[SelectionKey] != s.Digest() {
@@ -80,19 +80,19 @@ func InstancesWithOtherWaves(v *ledger.View, s *waves.Selection, now time.Time) 
 // a command has changed.
 func Deleted(v *ledger.View, name string) bool {
 	own := v.MirrorSettings(name)
-	whole := v.MirrorSettings(MirrorOf(v, name))
+	mirror := v.MirrorSettings(MirrorOf(v, name))
 	if own != nil && own.Deleted {
 		return true
 	}
 	// A wave also counts as deleted when its mirror has been deleted.
-	return whole != nil && whole.Deleted
+	return mirror != nil && mirror.Deleted
 }
 
 // DisplayName returns the name under which operators see a mirror or a wave. The waves of a deleted mirror are shown under the mirror's
 // name.
 func DisplayName(v *ledger.View, name string) string {
-	if whole := MirrorOf(v, name); Deleted(v, whole) {
-		return whole
+	if mirror := MirrorOf(v, name); Deleted(v, mirror) {
+		return mirror
 	}
 	return name
 }

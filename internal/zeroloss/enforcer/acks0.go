@@ -27,7 +27,7 @@ type acks0Tracker struct {
 }
 
 // SawAcks0 implements [zeroloss.ReleasePolicy].
-func (k *Keeper) SawAcks0(client string, n *zeroloss.Need) {
+func (k *Enforcer) SawAcks0(client string, n *zeroloss.Need) {
 	if k.resolveTopic(n) && k.ledgerSettings().Covers(n.Topic) {
 		k.acks0.add(zeroloss.Acks0Client{Client: client, Topic: n.Topic}, time.Now())
 	}
@@ -44,9 +44,10 @@ func (a *acks0Tracker) add(who zeroloss.Acks0Client, now time.Time) {
 	}
 }
 
-// ownAcks0 returns the clients that have recently written through this front with acks=0, sorted. Their age is measured at the time when
-// the source's ledger was last read. So they don't expire while the source is down, and the report of a delayed failover still names them.
-func (k *Keeper) ownAcks0() []zeroloss.Acks0Client { return k.acks0.recent(k.o.Source.FreshAt()) }
+// ownAcks0 returns the clients that have recently written through this front with acks=0, sorted. "Recently" is measured back from the last
+// time that the source's ledger was read. So the clients don't expire while the source is down, and the report of a delayed failover still
+// names them.
+func (k *Enforcer) ownAcks0() []zeroloss.Acks0Client { return k.acks0.recent(k.o.Source.FreshAt()) }
 
 func (a *acks0Tracker) recent(now time.Time) []zeroloss.Acks0Client {
 	a.mu.Lock()
@@ -56,7 +57,7 @@ func (a *acks0Tracker) recent(now time.Time) []zeroloss.Acks0Client {
 }
 
 // allAcks0 returns the clients that have recently written through any front with acks=0.
-func (k *Keeper) allAcks0() (all []zeroloss.Acks0Client) {
+func (k *Enforcer) allAcks0() (all []zeroloss.Acks0Client) {
 	own := k.ownAcks0()
 	k.journal.Read(func(s *zeroloss.State) { all = s.Acks0Clients(own) })
 	return all

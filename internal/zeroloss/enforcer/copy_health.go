@@ -34,7 +34,7 @@ type topicConfigs struct {
 }
 
 // watchTopicConfigs regularly reads the protected topics' replication configs while clients use the source, until ctx ends.
-func (k *Keeper) watchTopicConfigs(ctx context.Context) {
+func (k *Enforcer) watchTopicConfigs(ctx context.Context) {
 	var known topicConfigs
 	for readAt := (time.Time{}); ctx.Err() == nil; backoff.Sleep(ctx, pollInterval) {
 		if leaving, _ := k.clientsLeaving(); leaving || time.Since(readAt) < configsRetry {
@@ -81,13 +81,13 @@ func rereadConfigs(ctx context.Context, cl *kgo.Client, topics []string, was map
 }
 
 // deletedOnSource reports whether the source no longer has a topic of the given name, so that there is nothing to protect.
-func (k *Keeper) deletedOnSource(topic string) bool {
+func (k *Enforcer) deletedOnSource(topic string) bool {
 	f := deletenote.Orphan(k.o.Destination, topic)
 	return f != nil && !f.Recreated
 }
 
 // checkCopy returns why a topic is unprotected although the journal shows it as protected, or "" if the topic really is protected.
-func (k *Keeper) checkCopy(topic string) zeroloss.Cause {
+func (k *Enforcer) checkCopy(topic string) zeroloss.Cause {
 	// The destination's ledger must have the topic, and must not say that the source has deleted its original (Orphan).
 	follows := k.o.Destination.HasTopic(topic) && deletenote.Orphan(k.o.Destination, topic) == nil
 	k.o.Destination.EachOf(topic, func(p *ledger.Partition) {
@@ -110,9 +110,10 @@ func followsSource(p *ledger.Partition) bool {
 	return p.Record != nil && p.Record.State != epoch.StateFailed && p.Record.State != epoch.StateStopped
 }
 
-// warnOfConfigs adds warnings about configs that weaken a topic's protection without ending it. A copy with a single replica counts as
-// protected. So a copy with min.insync.replicas=1, whose records may be on only one broker, counts as protected too.
-func (k *Keeper) warnOfConfigs(t zeroloss.TopicProtection, found *verdict.Findings) {
+// warnOfConfigs adds warnings about configs that weaken a topic's protection without ending it. One of these is min.insync.replicas=1, with
+// which the copy's records may be on only one broker. That doesn't end the protection, because even a copy with a single replica counts as
+// protected.
+func (k *Enforcer) warnOfConfigs(t zeroloss.TopicProtection, found *verdict.Findings) {
 	known := k.topicConfigs.Load()
 	for _, c := range []struct {
 		name string

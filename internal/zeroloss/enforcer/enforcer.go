@@ -43,11 +43,11 @@ var (
 	liftNote = ledger.Declare[int64]("zero-loss-lift", ledger.PerMirror, "acd489f8")
 )
 
-// Key is the name of the setting, both in configuration files and in the digests of its configuration that an instance stores in the
-// ledger.
+// Key is the name of the zero_loss setting in configuration files. An instance also uses this name when it stores a digest of the setting
+// in the ledger.
 const Key = "zero_loss"
 
-// Options configures a [Keeper], which carries out zero_loss for one cluster's clients. It provides the identity of the instance and the
+// Options configures an [Enforcer], which carries out zero_loss for one cluster's clients. It provides the identity of the instance and the
 // mirror, and the access to both clusters and their ledgers. All fields are required.
 type Options struct {
 	ID, Mirror string
@@ -59,8 +59,7 @@ type Options struct {
 	Source, Destination *ledger.View
 	Writer              *ledger.Writer
 	Client              *kgo.Client
-	// GroupsCopiedUntil returns a time such that all earlier offset commits of groups have been copied to the destination, or the zero
-	// time.
+	// GroupsCopiedUntil returns the time up to which all offset commits of groups have been copied to the destination, or the zero time.
 	GroupsCopiedUntil func() time.Time
 	// DestinationClient, JournalClient and Replicas are for the destination.
 	DestinationClient *kgo.Client
@@ -71,9 +70,9 @@ type Options struct {
 	Logger  *slog.Logger
 }
 
-// Keeper carries out zero_loss in one instance, for the clients of one cluster. It decides when the front may release a held response,
+// Enforcer carries out zero_loss in one instance, for the clients of one cluster. It decides when the front may release a held response,
 // maintains the zero-loss journal on the other cluster, and reports which topics are protected. It is safe for concurrent use.
-type Keeper struct {
+type Enforcer struct {
 	o               Options
 	journal         *journal.Journal
 	config          atomic.Pointer[localConfig]
@@ -107,14 +106,14 @@ type localConfig struct {
 	settings  zeroloss.Settings
 	selection *zeroloss.Selection
 	digest    map[string]string // the digests of the mirror's configuration, by key
-	// fallback is used in place of the settings in the source's ledger if those can't be decoded. No lift suspends it. It differs from any
-	// value that the ledger should have, so the ledger's entry gets replaced.
+	// fallback is used in place of the settings in the source's ledger if those can't be decoded. All lifts count as ended in fallback, so
+	// none suspends the hold. fallback never equals the value that the ledger should have, so the ledger's entry gets replaced.
 	fallback *zeroloss.LedgerSettings
 }
 
-// New returns a Keeper without zero_loss settings.
-func New(o Options) *Keeper {
-	k := &Keeper{
+// New returns an Enforcer without zero_loss settings.
+func New(o Options) *Enforcer {
+	k := &Enforcer{
 		o: o, compareWake: make(chan struct{}, 1), released: zeroloss.Offsets{}, knownFronts: map[string]bool{}, waits: map[partkey.Key]*partitionWait{},
 		compareRequests: map[partkey.Key]bool{}, compareRequestsAt: new(atomic.Int64),
 	}
@@ -130,26 +129,26 @@ func New(o Options) *Keeper {
 	return k
 }
 
-func (k *Keeper) newProcess() { k.process.Store(new(rand.Text()[:13] + zeroloss.HoldsAcks1Suffix)) }
+func (k *Enforcer) newProcess() { k.process.Store(new(rand.Text()[:13] + zeroloss.HoldsAcks1Suffix)) }
 
 // SetSettings passes in the zero_loss settings of this instance's configuration, and the digests of the mirror's configuration. The
 // settings come into force when all instances have the same ones.
-func (k *Keeper) SetSettings(t zeroloss.Settings, digest map[string]string) {
+func (k *Enforcer) SetSettings(t zeroloss.Settings, digest map[string]string) {
 	k.config.Store(&localConfig{t, zeroloss.Select(t), digest, zeroloss.NewLedgerSettings(zeroloss.Lift{Claim: math.MaxInt64, Auto: math.MaxInt64}, t)})
 }
 
-// Journal returns the zero-loss journal, for use by the mirror into the destination. The journal's topic is read only while the keeper is
+// Journal returns the zero-loss journal, for use by the mirror into the destination. The journal's topic is read only while the Enforcer is
 // active.
-func (k *Keeper) Journal() *journal.Journal { return k.journal }
+func (k *Enforcer) Journal() *journal.Journal { return k.journal }
 
 // Active reports whether this instance's configuration or the source's ledger has zero_loss settings.
-func (k *Keeper) Active() bool {
+func (k *Enforcer) Active() bool {
 	return !k.config.Load().settings.None() || settingsNote.Find(k.o.Source, k.o.Mirror) != nil
 }
 
 // Protects reports whether any front may hold a topic's responses. It is also true for the stand-in topic of a drill that rehearses the
 // hold.
-func (k *Keeper) Protects(topic string) (covered bool) {
+func (k *Enforcer) Protects(topic string) (covered bool) {
 	if !k.Active() {
 		return false
 	}
@@ -166,7 +165,7 @@ func (k *Keeper) Protects(topic string) (covered bool) {
 	return !loaded && k.config.Load().selection.Covers(topic)
 }
 
-func (k *Keeper) storedLifts() zeroloss.Lift {
+func (k *Enforcer) storedLifts() zeroloss.Lift {
 	l := zeroloss.Lift{Claim: k.o.Source.Switch(k.o.Mirror).Claim}
 	if auto, _ := liftNote.Shared(k.o.Source, k.o.Mirror); auto != nil { // A note that can't be decoded doesn't lift the hold.
 		l.Auto = *auto
@@ -180,7 +179,7 @@ func (k *Keeper) storedLifts() zeroloss.Lift {
 
 // ledgerSettings returns the zero_loss settings that are stored in the source's ledger, or nil if there are none. If they can't be decoded,
 // it returns the settings of this instance's configuration.
-func (k *Keeper) ledgerSettings() *zeroloss.LedgerSettings {
+func (k *Enforcer) ledgerSettings() *zeroloss.LedgerSettings {
 	p, err := settingsNote.Shared(k.o.Source, k.o.Mirror)
 	if err != nil {
 		return k.config.Load().fallback
@@ -188,13 +187,13 @@ func (k *Keeper) ledgerSettings() *zeroloss.LedgerSettings {
 	return p
 }
 
-func (k *Keeper) frontState(s *zeroloss.State) zeroloss.FrontState {
+func (k *Enforcer) frontState(s *zeroloss.State) zeroloss.FrontState {
 	return zeroloss.FrontState{ID: k.o.ID, Process: *k.process.Load(), Journal: s, LedgerSettings: k.ledgerSettings(), Lift: k.storedLifts()}
 }
 
 // clientsLeaving reports whether all clients have left the source, or whether a `switch --lost` is moving them away. In the second case,
-// claim is the switch sequence number that identifies this failover.
-func (k *Keeper) clientsLeaving() (leaving bool, claim int64) {
+// claim is the sequence number of that switch, which identifies the failover.
+func (k *Enforcer) clientsLeaving() (leaving bool, claim int64) {
 	source := k.o.Cluster
 	leaving = true
 	for s := range k.o.States {
@@ -208,9 +207,9 @@ func (k *Keeper) clientsLeaving() (leaving bool, claim int64) {
 }
 
 // registered maps the id of each front in either ledger to whether the front's configuration has zero_loss.
-func (k *Keeper) registered() map[string]bool { return k.registeredIn(k.o.Source, k.o.Destination) }
+func (k *Enforcer) registered() map[string]bool { return k.registeredIn(k.o.Source, k.o.Destination) }
 
-func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
+func (k *Enforcer) registeredIn(views ...*ledger.View) map[string]bool {
 	all := map[string]bool{}
 	for _, v := range views {
 		for id := range v.SwitchAcks(k.o.Mirror) {
@@ -229,11 +228,11 @@ func (k *Keeper) registeredIn(views ...*ledger.View) map[string]bool {
 	return all
 }
 
-// idlePause is how often an inactive keeper checks whether it has become active.
+// idlePause is how often an inactive Enforcer checks whether it has become active.
 const idlePause = time.Second
 
-// Run does the keeper's background work until ctx ends. It opens no connections while the keeper is not active.
-func (k *Keeper) Run(ctx context.Context) (err error) {
+// Run does the Enforcer's background work until ctx ends. It opens no connections while the Enforcer is not active.
+func (k *Enforcer) Run(ctx context.Context) (err error) {
 	for ; ctx.Err() == nil && err == nil; backoff.Sleep(ctx, idlePause) {
 		if !k.Active() {
 			continue

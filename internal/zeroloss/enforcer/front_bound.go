@@ -16,13 +16,13 @@ import (
 // offset.
 var boundNote = ledger.Declare[zeroloss.FrontBound]("zero-loss-bound", ledger.PerInstance, "5678b828")
 
-// idleAfter is how long a front must have served no protected topic before it stores its journal position (its bound) in advance. A front
-// at the destination's site can't store a bound once that site is lost or disconnected. The other fronts could then never determine a log's
-// end offset.
+// idleAfter is how long a front must have served no protected topic before it stores its bound, its position in the zero-loss journal. An
+// idle front stores the bound in advance, because it can't do so once its site is lost or disconnected from the source. Without that bound,
+// the other fronts could never determine a log's end offset.
 const idleAfter = 10 * time.Second
 
-// ownBound is a front's in-memory state for maintaining its bound, the entry in the source's ledger that tells other fronts how much of the
-// copies' progress it has read. It tracks unconfirmed writes of that entry, and whether the front is idle.
+// ownBound is a front's in-memory state for maintaining its bound. The bound is an entry in the source's ledger, and declares to the other
+// fronts how far this front has read the copies' progress. ownBound tracks unconfirmed writes of that entry, and whether the front is idle.
 type ownBound struct {
 	// pending is the lowest journal position of a bound that may be stored in the ledger, although this instance has not read it back. It
 	// is 0 if there is no such bound.
@@ -33,7 +33,7 @@ type ownBound struct {
 
 // boundAllows reports whether the front may use the progress in s. It may not if s is beyond the front's bound, the journal position that
 // the front has declared in the source's ledger. In that case, boundAllows triggers the removal of the bound.
-func (k *Keeper) boundAllows(s *zeroloss.State) bool {
+func (k *Enforcer) boundAllows(s *zeroloss.State) bool {
 	if !k.bound.used.Load() {
 		k.bound.used.Store(true)
 	}
@@ -54,7 +54,7 @@ func (k *Keeper) boundAllows(s *zeroloss.State) bool {
 
 // maintainBound keeps the front's journal position (its bound) in the source's ledger while the front is idle or can't read the journal,
 // and removes it otherwise. It runs until ctx ends.
-func (k *Keeper) maintainBound(ctx context.Context) {
+func (k *Enforcer) maintainBound(ctx context.Context) {
 	var failing bool
 	for used := time.Now(); backoff.SleepOrWake(ctx, pollInterval, k.bound.wake); {
 		if k.bound.used.Swap(false) {
@@ -83,9 +83,9 @@ func (k *Keeper) maintainBound(ctx context.Context) {
 	}
 }
 
-// dueBound returns the ledger note that stores or removes the front's bound, or nil if no write is needed. A front that has never read the
-// journal doesn't replace the bound that its previous process has stored.
-func (k *Keeper) dueBound(idle bool) *ledger.Note {
+// dueBound returns the ledger note that stores or removes the front's bound, its declared position in the zero-loss journal. It returns nil
+// if no write is needed. A front that has never read the journal doesn't replace the bound that its previous process has stored.
+func (k *Enforcer) dueBound(idle bool) *ledger.Note {
 	stored, _ := boundNote.Shared(k.o.Source, k.ownNoteID) // A bound that can't be decoded is replaced.
 	// unsure says that an earlier write of a bound may have succeeded without being read back.
 	unsure := k.bound.pending.Load() > 0
@@ -126,8 +126,8 @@ func (k *Keeper) dueBound(idle bool) *ledger.Note {
 	return boundNote.New(k.ownNoteID, zeroloss.FrontBound{At: b.At})
 }
 
-// dropStaleBounds removes from the source's ledger the bounds of fronts that are no longer registered. That is always safe, because no
-// front relies on a missing bound.
+// dropStaleBounds removes from the source's ledger the bounds (declared journal positions) of fronts that are no longer registered. That is
+// always safe, because the other fronts draw no conclusion from a missing bound.
 func (u *journalUpkeep) dropStaleBounds(ctx context.Context) error {
 	var gone []*ledger.Note
 	if all := boundNote.All(u.o.Source); len(all) > 0 {

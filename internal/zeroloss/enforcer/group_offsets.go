@@ -11,10 +11,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// requiredOffset returns the lowest offset that a group may have after a failover, given that a transaction has committed o. If this
-// failover has stored where the partition's copy ends, that end limits the result. Otherwise o is valid as it is, because a protected
-// transaction has read only records that the destination has.
-func (k *Keeper) requiredOffset(o zeroloss.GroupOffset, claim int64) int64 {
+// requiredOffset returns the lowest offset that a group may have after a failover, given that a transaction has committed o. If the
+// failover that claim identifies has stored where the partition's copy ends, that end limits the result. Otherwise the result is o's
+// offset, because a protected transaction has read only records that the destination has.
+func (k *Enforcer) requiredOffset(o zeroloss.GroupOffset, claim int64) int64 {
 	if has := k.keptPartition(o.Key()); has != nil && k.failedOverState(o.Key(), claim) != nil {
 		return min(o.Offset, has.End)
 	}
@@ -23,7 +23,7 @@ func (k *Keeper) requiredOffset(o zeroloss.GroupOffset, claim int64) int64 {
 
 // failedOverState returns a partition's state in the destination's ledger, if the failover that claim identifies has failed the partition
 // over. Otherwise it returns nil.
-func (k *Keeper) failedOverState(key partkey.Key, claim int64) *ledger.PartitionState {
+func (k *Enforcer) failedOverState(key partkey.Key, claim int64) *ledger.PartitionState {
 	if p := k.o.Destination.Partition(key.Topic, key.Partition); p != nil && p.Mark() > claim {
 		return p.Record
 	}
@@ -31,18 +31,18 @@ func (k *Keeper) failedOverState(key partkey.Key, claim int64) *ledger.Partition
 }
 
 // syncedAtFailover reports whether the failover that claim identifies has made its final copy of the groups' offsets for a partition.
-func (k *Keeper) syncedAtFailover(key partkey.Key, claim int64) bool {
+func (k *Enforcer) syncedAtFailover(key partkey.Key, claim int64) bool {
 	r := k.failedOverState(key, claim)
 	return r != nil && groupreport.Read(k.o.Destination, key.Topic, key.Partition).OfLastFailover(r.Work())
 }
 
-// raiseOffsets commits the offsets of the groups' last transactions on the destination, for the partitions whose offsets the failover has
-// not copied. These belong to topics that clients wrote on the destination all along, or that had moved to the source so recently that
-// nothing was mirrored back yet.
+// raiseOffsets commits the offsets of the groups' last transactions on the destination, wherever the failover itself has not copied the
+// groups' offsets. That happens for a topic that clients wrote on the destination all along. It also happens for a topic that had moved to
+// the source so recently that nothing was mirrored back yet.
 //
 // Each wave calls raiseOffsets before its clients can commit offsets. Once a call has succeeded for the failover that claim identifies,
 // later calls change nothing.
-func (k *Keeper) raiseOffsets(ctx context.Context, claim int64, journalled []zeroloss.GroupOffset) {
+func (k *Enforcer) raiseOffsets(ctx context.Context, claim int64, journalled []zeroloss.GroupOffset) {
 	if k.raising.Acquire(ctx) != nil {
 		return
 	}

@@ -15,9 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-var _ zeroloss.ReleasePolicy = (*Keeper)(nil)
+var _ zeroloss.ReleasePolicy = (*Enforcer)(nil)
 
-// partitionWait tracks how long responses have been waiting for one partition's copy, by the oldest response that may still be held. A
+// partitionWait records since when responses have been waiting for one partition's copy, and for which offsets the oldest of them waits. A
 // front uses it to detect that the copy has stalled.
 type partitionWait struct {
 	zeroloss.Need
@@ -31,17 +31,17 @@ type partitionWait struct {
 const (
 	// abandonedAfter is the time after which a wait is forgotten if no client has retried.
 	abandonedAfter = 30 * time.Second
-	// maxWait limits how long one response keeps a wait alive, because a client with a very long timeout may have disconnected.
+	// maxWait limits how long one response counts as waiting, because a client with a very long timeout may have disconnected.
 	maxWait     = 15 * time.Minute
 	lookupEvery = time.Second
 )
 
 // Position implements [zeroloss.ReleasePolicy].
-func (k *Keeper) Position() int64 { return k.journal.Position() }
+func (k *Enforcer) Position() int64 { return k.journal.Position() }
 
 // Passes implements [zeroloss.ReleasePolicy]. It compares n, the offsets that must be copied before a response is released, with the
 // progress that the zero-loss journal reports for the partition.
-func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
+func (k *Enforcer) Passes(n *zeroloss.Need) (passes bool) {
 	if !k.resolveTopic(n) {
 		return !k.Active() // The topic's name is not known yet, so the topic may be protected.
 	}
@@ -95,7 +95,7 @@ func (k *Keeper) Passes(n *zeroloss.Need) (passes bool) {
 
 // resolveTopic fills in n's topic name from the topic id, if the name is missing and can be found. It reports whether n has a topic name
 // afterwards.
-func (k *Keeper) resolveTopic(n *zeroloss.Need) bool {
+func (k *Enforcer) resolveTopic(n *zeroloss.Need) bool {
 	if n.Topic == "" {
 		n.Topic = k.nameOf(n.ID)
 	}
@@ -109,7 +109,7 @@ func (w *partitionWait) ended(s *zeroloss.State) bool {
 
 // trackWait records that a response waits for a partition's copy. If only a new comparison of the copy with the source can end the wait,
 // trackWait requests that comparison. The caller must hold mu.
-func (k *Keeper) trackWait(s *zeroloss.State, n *zeroloss.Need) {
+func (k *Enforcer) trackWait(s *zeroloss.State, n *zeroloss.Need) {
 	if n.Ask == nil && s.NeedsComparison(n) {
 		// The response has no offset, or shows a shorter log than was earlier reported as copied. The reported progress may be about other
 		// records, such as those of an earlier topic of the same name. So request, through the journal, that the copy is compared with the
@@ -146,9 +146,9 @@ func (w *partitionWait) extend(until time.Time) {
 	}
 }
 
-// requestLookupIfNew makes the mirror search for w's partition, if no instance has taken the partition over in the journal. The caller must
-// hold mu.
-func (k *Keeper) requestLookupIfNew(s *zeroloss.State, w *partitionWait) {
+// requestLookupIfNew makes the mirror search the source for w's partition, if no instance has announced in the journal that it mirrors the
+// partition. The caller must hold mu.
+func (k *Enforcer) requestLookupIfNew(s *zeroloss.State, w *partitionWait) {
 	if s.At > 0 && s.Part(w.Key).History == "" && time.Since(w.lookupRequestedAt) > lookupEvery {
 		w.lookupRequestedAt = time.Now()
 		k.compareRequests[w.Key] = true
@@ -156,9 +156,9 @@ func (k *Keeper) requestLookupIfNew(s *zeroloss.State, w *partitionWait) {
 	}
 }
 
-// sendCompareRequests writes the collected requests for comparisons with the source to the journal, and retries each write until it
-// succeeds. Each entry is written only after the front has received all responses that wait for that entry.
-func (k *Keeper) sendCompareRequests(ctx context.Context) {
+// sendCompareRequests writes to the journal the collected requests to compare copies with the source, and retries each write until it
+// succeeds. An entry is always written after the responses that wait for it have arrived from the source.
+func (k *Enforcer) sendCompareRequests(ctx context.Context) {
 	for {
 		if !ctxsync.Wait(ctx, k.compareWake) {
 			return
@@ -182,7 +182,7 @@ func (k *Keeper) sendCompareRequests(ctx context.Context) {
 
 // sweepWaits forgets the waits that have ended. It returns the partitions whose responses have waited for a long time, sorted, and whether
 // the front may lift the hold by itself.
-func (k *Keeper) sweepWaits() (keys []partkey.Key, mayLift bool) {
+func (k *Enforcer) sweepWaits() (keys []partkey.Key, mayLift bool) {
 	k.journal.Read(func(s *zeroloss.State) {
 		f := k.frontState(s)
 		leaving, _ := k.clientsLeaving()
@@ -216,7 +216,7 @@ func (k *Keeper) sweepWaits() (keys []partkey.Key, mayLift bool) {
 }
 
 // waitEnded reports whether responses have stopped waiting for a partition's copy. The caller must hold mu.
-func (k *Keeper) waitEnded(f zeroloss.FrontState, s *zeroloss.State, key partkey.Key, w *partitionWait) bool {
+func (k *Enforcer) waitEnded(f zeroloss.FrontState, s *zeroloss.State, key partkey.Key, w *partitionWait) bool {
 	switch {
 	case !f.Holds(key):
 		return true // The partition is no longer held, as after a lift.
@@ -228,12 +228,12 @@ func (k *Keeper) waitEnded(f zeroloss.FrontState, s *zeroloss.State, key partkey
 	return time.Since(w.until) > abandonedAfter // No client has retried for a long time.
 }
 
-// pollInterval is how often the keeper checks for changes of which it gets no notification.
+// pollInterval is how often the Enforcer checks for changes of which it gets no notification.
 const pollInterval = 200 * time.Millisecond
 
-// monitorHold does the work that must continue while the destination is unreachable: it detects stalled copies, lifts the hold if go_on
-// allows that, and has held responses checked again. It runs until ctx ends or the keeper is no longer active.
-func (k *Keeper) monitorHold(ctx context.Context) {
+// monitorHold does the work that must continue while the destination is unreachable. It detects stalled copies, lifts the hold if go_on
+// allows that, and makes the front check its held responses again. It runs until ctx ends or the Enforcer is no longer active.
+func (k *Enforcer) monitorHold(ctx context.Context) {
 	var lift zeroloss.Lift
 	var settings *zeroloss.LedgerSettings
 	defer k.unreadableSince.Store(nil)
@@ -264,7 +264,7 @@ func (k *Keeper) monitorHold(ctx context.Context) {
 
 // liftAutomatically stores a lift in the source's ledger, because responses have waited too long. No response is released before the lift
 // is stored. So the lift applies to every front, and survives a restart.
-func (k *Keeper) liftAutomatically(ctx context.Context, cause partkey.Key) {
+func (k *Enforcer) liftAutomatically(ctx context.Context, cause partkey.Key) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	// If the lift can't be stored, the responses go on waiting.
@@ -276,17 +276,17 @@ func (k *Keeper) liftAutomatically(ctx context.Context, cause partkey.Key) {
 
 // updateReportData maintains the data that a failover's report needs from this front: the other fronts' ids, and the offsets that were
 // released before they were copied. The offsets are kept until the clients have left the source.
-func (k *Keeper) updateReportData() {
+func (k *Enforcer) updateReportData() {
 	var lifted bool
 	k.journal.Read(func(s *zeroloss.State) { lifted = k.storedLifts().After(s.EndedLifts) })
 	leaving, claim := k.clientsLeaving()
-	members := k.o.Source.SwitchAcks(k.o.Mirror)
+	acks := k.o.Source.SwitchAcks(k.o.Mirror)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !lifted {
 		clear(k.knownFronts)
 	}
-	for id := range members {
+	for id := range acks {
 		k.knownFronts[id] = true
 	}
 	if !leaving { // A topic that has moved with its wave was completely copied at that time, so its offsets are not needed.

@@ -22,14 +22,14 @@ const (
 // journalUpkeep is the state of the goroutine that maintains the zero-loss journal, the topic on the destination that fronts decide by. The
 // goroutine reports this front's status, puts zero_loss settings into force, and removes fronts and topics that no longer exist.
 type journalUpkeep struct {
-	*Keeper
+	*Enforcer
 	missingSince  map[string]time.Time // for each front that has a status in the journal but is in neither ledger, since when that is so
 	lastDropCheck time.Time
 }
 
 // maintainJournal repeats the maintenance steps that need the destination, until ctx ends.
-func (k *Keeper) maintainJournal(ctx context.Context) {
-	u := &journalUpkeep{Keeper: k, lastDropCheck: time.Now()}
+func (k *Enforcer) maintainJournal(ctx context.Context) {
+	u := &journalUpkeep{Enforcer: k, lastDropCheck: time.Now()}
 	for ctx.Err() == nil {
 		controlChanged := k.journal.ControlChanged()
 		destinationChanged := k.o.Destination.SwitchChanged()
@@ -77,13 +77,13 @@ func (u *journalUpkeep) reportStatus(ctx context.Context) error {
 	u.journal.Read(func(s *zeroloss.State) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
-		_, final := u.clientsLeaving()
+		_, claim := u.clientsLeaving()
 		if u.releasedUnknown {
-			final = 0 // The front has released records without knowing their offsets, so it can't give a failover a complete list.
+			claim = 0 // The front has released records without knowing their offsets, so it can't give a failover a complete list.
 		}
 		f := u.frontState(s)
 		f.Acks0 = acks0
-		w, due = f.DueStatus(u.released, final, slices.Sorted(maps.Keys(u.knownFronts)))
+		w, due = f.DueStatus(u.released, claim, slices.Sorted(maps.Keys(u.knownFronts)))
 	})
 	if !due {
 		return nil
@@ -93,7 +93,7 @@ func (u *journalUpkeep) reportStatus(ctx context.Context) error {
 
 // agreedSettings returns the zero_loss settings of this instance's configuration if every running instance has the same ones, and otherwise
 // nil.
-func (k *Keeper) agreedSettings() *zeroloss.Settings {
+func (k *Enforcer) agreedSettings() *zeroloss.Settings {
 	f := k.config.Load()
 	for _, i := range slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances()) {
 		for _, key := range []string{Key, "topics.include", "topics.exclude"} {
@@ -105,9 +105,9 @@ func (k *Keeper) agreedSettings() *zeroloss.Settings {
 	return &f.settings
 }
 
-// withPlanner calls f with the instance's current knowledge of the journal and both ledgers. It doesn't call f if that knowledge may be
-// outdated, or if a switch is under way. Callers change the zero_loss settings in force or end lifts, which they must not do on outdated
-// facts.
+// withPlanner calls f with a planner that contains what the instance has read from the journal and both ledgers. It doesn't call f if that
+// data may be outdated, or if a switch is under way. Callers use the planner to change the zero_loss settings in force or to end lifts,
+// which requires current data.
 func (u *journalUpkeep) withPlanner(f func(zeroloss.UpkeepPlanner)) {
 	st := u.o.Source.Switch(u.o.Mirror)
 	if !u.o.Source.Fresh() || !u.o.Destination.Fresh() {
@@ -174,7 +174,7 @@ func (u *journalUpkeep) activateSettings(ctx context.Context) error {
 }
 
 // partitionCounts returns the number of partitions of each source topic for which wanted returns true.
-func (k *Keeper) partitionCounts(ctx context.Context, wanted func(topic string) bool) (map[string]int32, error) {
+func (k *Enforcer) partitionCounts(ctx context.Context, wanted func(topic string) bool) (map[string]int32, error) {
 	p, err := ask.All(ctx, k.o.Client)
 	if err != nil {
 		return nil, err
@@ -215,7 +215,7 @@ func (u *journalUpkeep) reportForOtherFronts(ctx context.Context) error {
 
 // isUnregistered reports whether a front is in neither ledger. This second check is needed because the front's registration may have been
 // read since the front was found missing.
-func (k *Keeper) isUnregistered(source, destination ledger.SyncedView, front string) bool {
+func (k *Enforcer) isUnregistered(source, destination ledger.SyncedView, front string) bool {
 	_, registered := k.registeredIn(source.View(), destination.View())[front]
 	return !registered
 }
@@ -265,7 +265,7 @@ func (u *journalUpkeep) dropDeleted(ctx context.Context) error {
 
 // topicsWithoutCopy returns those of the given topics of which the destination has no copy now. It first reads the destination's ledger to
 // its end, because the entries of a short-lived topic may not have been read yet.
-func (k *Keeper) topicsWithoutCopy(ctx context.Context, topics []string) ([]string, error) {
+func (k *Enforcer) topicsWithoutCopy(ctx context.Context, topics []string) ([]string, error) {
 	now, err := k.o.Destination.Sync(ctx, time.Now())
 	if err != nil {
 		return nil, err

@@ -44,7 +44,7 @@ func TestTheJournalKeepsWhatACurrentViewHas(t *testing.T) {
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
 		running.Go(func() { time.Sleep(time.Second); _ = view.Run(ctx) }) // it has read nothing when the keeper asks
-		k := &Keeper{o: Options{Mirror: "m", Source: view, Destination: view}}
+		k := &Enforcer{o: Options{Mirror: "m", Source: view, Destination: view}}
 
 		topics, err := k.topicsWithoutCopy(ctx, []string{"copied", "deleted"})
 		require.NoError(t, err)

@@ -8,10 +8,10 @@ import (
 )
 
 // Stalled implements [zeroloss.ReleasePolicy].
-func (k *Keeper) Stalled() bool { return k.stalls.Load() && k.Grace() == 0 }
+func (k *Enforcer) Stalled() bool { return k.stalls.Load() && k.Grace() == 0 }
 
 // Grace implements [zeroloss.ReleasePolicy].
-func (k *Keeper) Grace() time.Duration {
+func (k *Enforcer) Grace() time.Duration {
 	if back := k.readableAgainAt.Load(); back != nil {
 		return max(timing.HoldGrace-time.Since(*back), 0)
 	}
@@ -19,7 +19,7 @@ func (k *Keeper) Grace() time.Duration {
 }
 
 // updateStalls updates the data behind Stalled and Grace. waiting says whether any response has been waiting for a long time.
-func (k *Keeper) updateStalls(waiting bool) {
+func (k *Enforcer) updateStalls(waiting bool) {
 	if k.journal.Err() == nil {
 		if k.unreadableSince.Swap(nil) != nil {
 			k.readableAgainAt.Store(new(time.Now()))
@@ -30,9 +30,9 @@ func (k *Keeper) updateStalls(waiting bool) {
 	k.stalls.Store(waiting || k.unreadableSince.Load() != nil)
 }
 
-// Lag implements [zeroloss.ReleasePolicy]. A call for a partition whose copy lags counts as a waiting client, so the partition's wait is
-// not forgotten.
-func (k *Keeper) Lag(n *zeroloss.Need) (lag time.Duration) {
+// Lag implements [zeroloss.ReleasePolicy]. If the partition's copy lags, the call itself shows that a client is still waiting. So Lag also
+// postpones the expiry of the partition's entry in k.waits.
+func (k *Enforcer) Lag(n *zeroloss.Need) (lag time.Duration) {
 	if !k.Active() || !k.resolveTopic(n) {
 		return 0
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// An operator's lift is stored in the same way as a front's automatic lift. So it says nothing about which cluster the clients should use.
+// An operator's lift is stored in the same way as a front's automatic lift. So, unlike `switch --lost`, it says nothing about which cluster
+// the clients should use.
 
 // timedLiftNote holds until when a lift lasts even if the copy has caught up.
 var timedLiftNote = ledger.Declare[timedLift]("zero-loss-lasting", ledger.PerMirror, "14f2fcff")
@@ -28,9 +29,9 @@ type timedLift struct {
 	By    string    `json:"by,omitempty"`
 }
 
-// activeTimedLift returns the ledger entry of a `lockstep lift --for` that must not end yet, or nil. The entry is written before its lift,
-// and to the same ledger partition. So a caller that has read the lift first can't miss the entry.
-func (k *Keeper) activeTimedLift() *timedLift {
+// activeTimedLift returns the ledger entry of a `lockstep lift --for` that must not end yet, or nil. This entry is written before the
+// lift's own entry (liftNote), and to the same ledger partition. So a caller that has already read the lift can't miss its duration.
+func (k *Enforcer) activeTimedLift() *timedLift {
 	l, _ := timedLiftNote.Shared(k.o.Source, k.o.Mirror) // A note that can't be decoded is ignored, so that the protection returns.
 	switch p := k.ledgerSettings(); {
 	case l == nil:
@@ -67,7 +68,7 @@ type LiftRequest struct {
 // clients while only some waves have been switched.
 type LiftReport struct {
 	Clusters []LiftedCluster `json:"clusters"`
-	// Failed has an error message for each cluster at which the request is not known to have had any effect.
+	// Failed has an error message for each cluster at which the request has failed, or may have failed.
 	Failed []string `json:"failed,omitempty"`
 }
 
@@ -82,8 +83,8 @@ type LiftedCluster struct {
 	OtherResponds bool   `json:"other_answers"`
 }
 
-// Lift carries out r for each keeper whose source has clients. It returns an error only if r has succeeded for none of the keepers.
-func Lift(ctx context.Context, keepers []*Keeper, r LiftRequest) (*LiftReport, error) {
+// Lift carries out r for each Enforcer whose source has clients. It returns an error only if r has succeeded for none of them.
+func Lift(ctx context.Context, enforcers []*Enforcer, r LiftRequest) (*LiftReport, error) {
 	switch {
 	case r.ForMillis < 0 || r.ForMillis > MaxLiftDuration.Milliseconds():
 		return nil, &control.Error{
@@ -93,22 +94,22 @@ func Lift(ctx context.Context, keepers []*Keeper, r LiftRequest) (*LiftReport, e
 		}
 	case r.End && r.ForMillis > 0:
 		return nil, &control.Error{Kind: control.BadRequest, Cause: "--end takes back what --for asks for", Remedy: "give only one of them"}
-	case !slices.ContainsFunc(keepers, (*Keeper).Active):
+	case !slices.ContainsFunc(enforcers, (*Enforcer).Active):
 		return nil, control.Error{Kind: control.Refused, Cause: "there is no hold, because the mirror has no zero_loss"}.Advise(
 			"%s says why clients wait", problem.Run("status"))
 	}
-	keepers = slices.DeleteFunc(slices.Clone(keepers), func(k *Keeper) bool {
+	enforcers = slices.DeleteFunc(slices.Clone(enforcers), func(k *Enforcer) bool {
 		leaving, _ := k.clientsLeaving()
 		return leaving
 	})
-	errs := make([]error, len(keepers))
+	errs := make([]error, len(enforcers))
 	var wg sync.WaitGroup
-	for i, k := range keepers { // The keepers run concurrently, so that an unreachable cluster doesn't delay the other one.
+	for i, k := range enforcers { // The lifts are stored concurrently, so that an unreachable cluster doesn't delay the other one.
 		wg.Go(func() { errs[i] = k.storeLift(ctx, r) })
 	}
 	wg.Wait()
 	report := &LiftReport{}
-	for i, k := range keepers {
+	for i, k := range enforcers {
 		if errs[i] != nil {
 			report.Failed = append(report.Failed, errs[i].Error())
 		} else {
@@ -126,12 +127,12 @@ func Lift(ctx context.Context, keepers []*Keeper, r LiftRequest) (*LiftReport, e
 	return report, nil
 }
 
-func (k *Keeper) storeLift(ctx context.Context, r LiftRequest) error {
+func (k *Enforcer) storeLift(ctx context.Context, r LiftRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, liftTimeout)
 	defer cancel()
 	name := k.o.Direction.From
-	// Reading the ledger to its end shows that it is reachable, and brings in the newest lift. The result is not needed, because nothing
-	// below is stored or removed because of a missing entry.
+	// Reading the ledger to its end shows that it is reachable, and brings in the newest lift. The returned snapshot is not needed, because
+	// no decision below depends on an entry being absent.
 	if _, err := k.o.Source.Sync(ctx, time.Now()); err != nil {
 		return control.Error{
 			Kind:  control.Unavailable,
@@ -160,7 +161,7 @@ func (k *Keeper) storeLift(ctx context.Context, r LiftRequest) error {
 }
 
 // liftNotes returns the ledger notes that carry out r, in the order in which they must be written.
-func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
+func (k *Enforcer) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 	if r.End {
 		return []*ledger.Note{timedLiftNote.Tombstone(k.o.Mirror)}, nil
 	}
@@ -189,7 +190,7 @@ func (k *Keeper) liftNotes(r LiftRequest) ([]*ledger.Note, error) {
 
 // instancesWithoutTimedLifts returns the ids of the running instances whose release doesn't support `lockstep lift --for`, and would end
 // such a lift early.
-func (k *Keeper) instancesWithoutTimedLifts() (ids []string) {
+func (k *Enforcer) instancesWithoutTimedLifts() (ids []string) {
 	for _, i := range k.o.Source.Instances() {
 		if _, paired := i.Site(); paired && time.Now().Before(i.Lease) && !i.SupportsTimedLifts() {
 			ids = append(ids, i.ID)
@@ -198,7 +199,7 @@ func (k *Keeper) instancesWithoutTimedLifts() (ids []string) {
 	return ids
 }
 
-func (k *Keeper) liftStatus() LiftedCluster {
+func (k *Enforcer) liftStatus() LiftedCluster {
 	c := LiftedCluster{Name: k.o.Direction.From, Other: k.o.Direction.To, OtherResponds: !k.destinationUnreachable()}
 	var ended zeroloss.Lift
 	if !k.journal.Read(func(s *zeroloss.State) { ended = s.EndedLifts }) && k.ledgerSettings() != nil {
@@ -213,7 +214,7 @@ func (k *Keeper) liftStatus() LiftedCluster {
 
 // destinationUnreachable reports whether this instance has been unable to read the destination's ledger for some time, so that it would not
 // notice a failover to the destination.
-func (k *Keeper) destinationUnreachable() bool {
+func (k *Enforcer) destinationUnreachable() bool {
 	return time.Since(k.o.Destination.FreshAt()) > timing.LedgerSilentAfter
 }
 

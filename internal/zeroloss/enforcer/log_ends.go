@@ -15,9 +15,11 @@ import (
 )
 
 // At a broker, a log's end offset never goes back (KIP-207), and sarama resets a group whose offset lies beyond the end. Fronts show the
-// end of the copy as the log's end, and each front reads it from the zero-loss journal at its own pace. So after a client's request, a
-// front first makes sure that no other front has shown a higher offset (Z17). A front that is idle or can't read the journal makes this
-// possible by storing a bound in the source's ledger: a journal position beyond which it uses no entries.
+// end of the copy as the log's end, and each front reads that offset from the zero-loss journal at its own pace. So before a front responds
+// to a request for the end offset, it makes sure that no other front has shown a higher one (Z17).
+//
+// To make this possible, a front that is idle or can't read the journal stores a bound in the source's ledger. The bound is a journal
+// position beyond which that front uses no entries.
 
 // endSync is the state with which a front makes sure that it shows no lower log end offset than another front has shown. It tracks when the
 // zero-loss journal and the source's ledger were last read to their ends, and how far the other fronts have read the journal.
@@ -36,9 +38,9 @@ func (e *endSync) init() {
 	}
 }
 
-// boundsSnapshot is a copy of the other fronts' declarations of how far they have read the copies' progress, taken from the source's
-// ledger. It includes all that were written before the time synced. A front uses it to find the highest end offset that another front may
-// have shown.
+// boundsSnapshot is an in-memory copy of the other fronts' bounds: their declarations, in the source's ledger, of how far they have read
+// the copies' progress. A front uses it to find the highest end offset that another front may have shown. It includes every bound that was
+// written before the time in its field synced.
 type boundsSnapshot struct {
 	zeroloss.FrontBounds
 	synced time.Time
@@ -60,8 +62,9 @@ func (r *logSyncer) syncedSince(t time.Time) bool {
 	return read
 }
 
-// syncDelay is the pause before each read. During the pause, the records of most held responses are copied, so that they don't need the
-// read. The pause also ensures that the read's start time is later than the time of the request, by any clock.
+// syncDelay is the pause before each read of the journal or the ledger to its end. During the pause, the records of most held responses are
+// copied, so that these responses no longer need the read. The pause also makes the read's start time later than the time of the client's
+// request, even with a coarse clock.
 const syncDelay = 20 * time.Millisecond
 
 func (r *logSyncer) run(ctx context.Context, read func(context.Context, time.Time) error, done func()) {
@@ -76,7 +79,7 @@ func (r *logSyncer) run(ctx context.Context, read func(context.Context, time.Tim
 }
 
 // End implements [zeroloss.ReleasePolicy].
-func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
+func (k *Enforcer) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
 	if !k.resolveTopic(n) {
 		return end
 	}
@@ -111,12 +114,12 @@ func (k *Keeper) End(n *zeroloss.Need) (end zeroloss.VisibleEnd) {
 	return end
 }
 
-// predatesFailover reports whether end may date from an earlier period in which clients used the source. It would then lie below what
-// clients have read since, on the other cluster. The journal keeps such old progress until the destination mirrors the partition again.
+// predatesFailover reports whether end may date from an earlier period in which clients used the source. The clients have used the other
+// cluster since, and may have read beyond end there. The journal keeps such old progress until the destination mirrors the partition again.
 //
-// Between the two periods, the source was itself a copy. p is the partition's entry in the source's own ledger, or nil if the partition
-// never was a copy. Returning clients can read the partition before it has failed over to the source, but only that failover stores where
-// the copy ended.
+// While the clients were away, the source was itself a copy. p is the partition's entry in the source's own ledger, or nil if the partition
+// never was a copy. The ledger has that copy's end offset only once the partition has failed over to the source, but returning clients can
+// read the partition earlier.
 func predatesFailover(end zeroloss.VisibleEnd, p *ledger.Partition) bool {
 	if p == nil || p.Record == nil {
 		return false
@@ -131,11 +134,11 @@ func predatesFailover(end zeroloss.VisibleEnd, p *ledger.Partition) bool {
 
 // syncJournal reads the journal to its end whenever End needs that, until ctx ends. syncLedger does the same for the source's ledger, which
 // End needs even while the journal is readable, because the ledger has the lifts.
-func (k *Keeper) syncJournal(ctx context.Context) {
+func (k *Enforcer) syncJournal(ctx context.Context) {
 	k.ends.journal.run(ctx, func(ctx context.Context, _ time.Time) error { return k.journal.Sync(ctx) }, k.o.Recheck)
 }
 
-func (k *Keeper) syncLedger(ctx context.Context) {
+func (k *Enforcer) syncLedger(ctx context.Context) {
 	k.ends.ledger.run(ctx, func(ctx context.Context, t time.Time) error {
 		// The result is not needed. End compares the time of this read with the time of each request, and then looks at the ledger itself.
 		_, err := k.o.Source.Sync(ctx, t)
@@ -143,13 +146,15 @@ func (k *Keeper) syncLedger(ctx context.Context) {
 	}, func() { wake(k.ends.ledgerSynced) })
 }
 
-// followBounds keeps the snapshot of the other fronts' bounds up to date from the source's ledger, until ctx ends.
-func (k *Keeper) followBounds(ctx context.Context) {
+// followBounds keeps k.ends.bounds up to date from the source's ledger, until ctx ends. A front's bound says how far that front has read
+// the zero-loss journal.
+func (k *Enforcer) followBounds(ctx context.Context) {
 	fronts := map[string]bool{}
 	for backoff.SleepOrWake(ctx, pollInterval, k.ends.ledgerSynced) {
 		now := &boundsSnapshot{synced: *k.ends.ledger.began.Load()}
 		if !k.journal.FetchOverdue() {
-			// While the journal is not being read, fronts that have gone stay in the list, because they may have shown higher offsets.
+			// Fronts that have gone are forgotten only while the journal can be read. Otherwise such a front may have shown higher offsets
+			// than this front has read.
 			clear(fronts)
 		}
 		maps.Copy(fronts, k.registered())
@@ -161,8 +166,8 @@ func (k *Keeper) followBounds(ctx context.Context) {
 			}
 		})
 		for _, i := range k.o.Source.Instances() {
-			// Ignore the bound of an instance whose release stores none. It may have been left by a newer release that ran under the same
-			// id.
+			// Ignore the bound of an instance whose release doesn't store bounds. Such a bound may be left over from a newer release that
+			// ran under the same id.
 			fronts[i.ID] = fronts[i.ID] && i.SupportsBounds()
 		}
 		delete(fronts, k.o.ID)

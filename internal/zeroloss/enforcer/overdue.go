@@ -24,14 +24,15 @@ const (
 )
 
 // Overdue implements [zeroloss.ReleasePolicy].
-func (k *Keeper) Overdue() *overdue.Table { return k.overdue }
+func (k *Enforcer) Overdue() *overdue.Table { return k.overdue }
 
 // noteID returns the id of a front's notes in the source's ledger.
-func (k *Keeper) noteID(front string) string { return k.o.Mirror + "/" + front }
+func (k *Enforcer) noteID(front string) string { return k.o.Mirror + "/" + front }
 
-// publishOverdue keeps this front's list of overdue batches in the source's ledger up to date, until ctx ends. It also removes the other
-// fronts' lists once they have expired.
-func (k *Keeper) publishOverdue(ctx context.Context) {
+// publishOverdue keeps this front's list of overdue batches in the source's ledger up to date, until ctx ends. A batch is overdue if the
+// broker has appended it, but its producer may believe that it has failed. publishOverdue also removes the other fronts' lists once they
+// have expired.
+func (k *Enforcer) publishOverdue(ctx context.Context) {
 	// Read the ledger to its end first, or an unread note of this front's previous process would be overwritten.
 	now, err := k.o.Source.Sync(ctx, time.Now())
 	if err != nil {
@@ -62,14 +63,14 @@ func (k *Keeper) publishOverdue(ctx context.Context) {
 }
 
 // putNotes writes notes to the source's ledger with a short timeout, so the caller must retry after an error.
-func (k *Keeper) putNotes(ctx context.Context, notes ...*ledger.Note) error {
+func (k *Enforcer) putNotes(ctx context.Context, notes ...*ledger.Note) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return k.o.Writer.PutNotes(ctx, notes...)
 }
 
 // followOverdue loads the other fronts' overdue batches from the source's ledger whenever they change, until ctx ends.
-func (k *Keeper) followOverdue(ctx context.Context) {
+func (k *Enforcer) followOverdue(ctx context.Context) {
 	for was := []*ledger.Note{nil}; ctx.Err() == nil; {
 		changed := k.o.Source.Changed()
 		notes := slices.DeleteFunc(overdueNote.All(k.o.Source), func(n *ledger.Note) bool {

@@ -22,7 +22,7 @@ const finalStatusWait = time.Second
 // Report returns what a failover to the destination has lost, as data and as text. It must be called after the partitions have failed over.
 // st is the switch's state after the fronts have begun to make requests wait. r is nil if nothing can be determined. The text is empty too
 // if zero_loss is not configured.
-func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Report, text string) {
+func (k *Enforcer) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Report, text string) {
 	if !k.Active() {
 		return nil, ""
 	}
@@ -49,7 +49,7 @@ func (k *Keeper) Report(ctx context.Context, st epoch.Switch) (r *zeroloss.Repor
 
 // reportedTopics returns the topics that a failover's report must mention, with their numbers of partitions. Partitions whose ledger
 // entries can't be read are counted too. claim identifies the failover.
-func (k *Keeper) reportedTopics(v ledger.SyncedView, claim int64) map[string]int32 {
+func (k *Enforcer) reportedTopics(v ledger.SyncedView, claim int64) map[string]int32 {
 	counts := map[string]int32{}
 	for topic := range v.Topics() {
 		selected := k.Protects(topic) || k.config.Load().selection.Covers(topic)
@@ -69,9 +69,9 @@ func (k *Keeper) reportedTopics(v ledger.SyncedView, claim int64) map[string]int
 	return counts
 }
 
-// awaitFinalStatuses waits until every front has reported in the journal which offsets it has released. It doesn't wait unless every front
-// has acknowledged the switch's fence, because reports from only some of the fronts are of no use.
-func (k *Keeper) awaitFinalStatuses(ctx context.Context, st epoch.Switch) {
+// awaitFinalStatuses waits until every front has reported in the journal which offsets it has released. It returns at once if any front has
+// not acknowledged st, the switch's state, because reports from only some of the fronts are of no use.
+func (k *Enforcer) awaitFinalStatuses(ctx context.Context, st epoch.Switch) {
 	ctx, cancel := context.WithTimeout(ctx, finalStatusWait)
 	defer cancel()
 	facts := k.ledgerFacts()
@@ -81,13 +81,13 @@ func (k *Keeper) awaitFinalStatuses(ctx context.Context, st epoch.Switch) {
 			return
 		}
 	}
-	// After a timeout, the report merely confirms less.
+	// A timeout is ignored. The failover's report can then confirm less, but stays true.
 	_ = k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.AllFrontsReported(facts, st.Claim) })
 }
 
 // keptPartition returns what the failover has kept of a partition, according to the destination's ledger. It returns nil if the partition
 // has not failed over, or if the copy may lack records below its end. The report then doesn't list the topic as complete.
-func (k *Keeper) keptPartition(key partkey.Key) *zeroloss.KeptPartition {
+func (k *Enforcer) keptPartition(key partkey.Key) *zeroloss.KeptPartition {
 	p := k.o.Destination.Partition(key.Topic, key.Partition)
 	if p == nil || p.Record == nil || p.Record.State != epoch.StateStopped {
 		return nil

@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-func (k *Keeper) ledgerFacts() zeroloss.LedgerFacts {
+func (k *Enforcer) ledgerFacts() zeroloss.LedgerFacts {
 	_, err := liftNote.Shared(k.o.Source, k.o.Mirror)
 	o := zeroloss.LedgerFacts{Lift: k.storedLifts(), Registered: k.registered(), LiftUnreadable: err != nil || k.o.Source.Switch(k.o.Mirror).Err != nil}
 	earlier := k.earlierReleases()
@@ -25,9 +25,10 @@ func (k *Keeper) ledgerFacts() zeroloss.LedgerFacts {
 }
 
 // earlierReleases maps each instance of release 0.5 or earlier to whether it holds the responses to writes with acks=1. These releases
-// don't report that in the journal, so they are recognised by other features. Release 0.5 added both `lockstep lift --for` and the hold of
-// acks=1. The next release added both the fronts' bounds and the report of that hold.
-func (k *Keeper) earlierReleases() map[string]bool {
+// don't report that in the journal, so they are recognised by other features:
+//   - Release 0.5 added the hold of acks=1, together with `lockstep lift --for` (SupportsTimedLifts).
+//   - The next release began to report that hold in the journal, and also added [zeroloss.FrontBound] (SupportsBounds).
+func (k *Enforcer) earlierReleases() map[string]bool {
 	all := slices.Concat(k.o.Source.Instances(), k.o.Destination.Instances())
 	holds := map[string]bool{}
 	slices.SortFunc(all, func(a, b *ledger.Instance) int { return a.Lease.Compare(b.Lease) })
@@ -52,8 +53,8 @@ func unlessLifted(sourceReadAt time.Time) string {
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }
 
 // Status returns which topics are protected at this moment, and the problems that need an operator's attention. It returns nil unless the
-// keeper is active.
-func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
+// Enforcer is active.
+func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	if !k.Active() {
 		return nil, nil
 	}
@@ -111,8 +112,8 @@ func (k *Keeper) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	for i := range z.Topics {
 		t := &z.Topics[i]
 		// The journal doesn't show whether a protected topic is still mirrored, or with which configs, so checkCopy checks that. checkCopy
-		// also corrects the cause for a topic that seems to be catching up, but whose original the source has deleted. Such a copy never
-		// catches up.
+		// is also called for a topic that seems to be catching up, although the source has deleted it. Such a copy never catches up, so it
+		// needs another cause.
 		if t.Protected || (t.Cause == zeroloss.Behind && deletenote.Orphan(k.o.Destination, t.Name) != nil) {
 			t.Cause = k.checkCopy(t.Name)
 			t.Protected = t.Cause == ""
@@ -211,7 +212,7 @@ func causeText(t zeroloss.TopicProtection) string {
 	return "zero_loss begins when every instance has the same setting and reaches both clusters"
 }
 
-func (k *Keeper) unprotectedTrouble(t zeroloss.TopicProtection) verdict.Trouble {
+func (k *Enforcer) unprotectedTrouble(t zeroloss.TopicProtection) verdict.Trouble {
 	out := verdict.Trouble{Kind: verdict.KindUnprotected, Title: "not protected", Cause: causeText(t)}
 	switch t.Cause {
 	case zeroloss.SourceUnreadable:
@@ -248,7 +249,7 @@ func (k *Keeper) unprotectedTrouble(t zeroloss.TopicProtection) verdict.Trouble 
 	return out
 }
 
-func (k *Keeper) waitingTrouble(title, cause string) verdict.Trouble {
+func (k *Enforcer) waitingTrouble(title, cause string) verdict.Trouble {
 	remedy := "Let the copy go on. If that takes too long, lift the hold until it has caught up. No client moves."
 	if k.destinationUnreachable() {
 		remedy = FailoverWarning(k.o.Direction) +
@@ -258,7 +259,7 @@ func (k *Keeper) waitingTrouble(title, cause string) verdict.Trouble {
 }
 
 // Stalls returns a finding for each partition whose responses have been held for a long time at this instance.
-func (k *Keeper) Stalls() (found verdict.Findings) {
+func (k *Enforcer) Stalls() (found verdict.Findings) {
 	if !k.Active() || k.journal.Err() != nil { // Status already reports an unreadable journal.
 		return nil
 	}

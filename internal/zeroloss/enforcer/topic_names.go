@@ -27,7 +27,7 @@ type topicNameCache struct {
 const unauthorizedTopic = "__hidden"
 
 // knownName returns the name for a topic id from the ledgers or the cache, or "" if the id still has to be looked up.
-func (k *Keeper) knownName(id [16]byte) string {
+func (k *Enforcer) knownName(id [16]byte) string {
 	for _, find := range [...]func([16]byte) (string, bool){k.o.Destination.TopicByAlias, k.o.Source.TopicByAlias, k.o.Source.TopicByID} {
 		if name, ok := find(id); ok {
 			return name
@@ -40,7 +40,7 @@ func (k *Keeper) knownName(id [16]byte) string {
 }
 
 // nameOf returns the name for a topic id. If the name is not known yet, nameOf starts a look-up and returns "".
-func (k *Keeper) nameOf(id [16]byte) string {
+func (k *Enforcer) nameOf(id [16]byte) string {
 	if name := k.knownName(id); name != "" {
 		return name
 	}
@@ -52,7 +52,7 @@ func (k *Keeper) nameOf(id [16]byte) string {
 
 // lookUpNames sends Metadata requests to the source for the topic ids whose names are needed, until ctx ends. It gives up on an id that
 // stays unknown for a long time, because that id belongs to a deleted topic.
-func (k *Keeper) lookUpNames(ctx context.Context) {
+func (k *Enforcer) lookUpNames(ctx context.Context) {
 	for pause := time.Duration(0); backoff.SleepOrWake(ctx, cmp.Or(pause, time.Minute), k.names.wake); {
 		req := kmsg.NewPtrMetadataRequest()
 		for id, since := range k.names.wanted.Range {
@@ -69,7 +69,7 @@ func (k *Keeper) lookUpNames(ctx context.Context) {
 	}
 }
 
-func (k *Keeper) requestNames(ctx context.Context, req *kmsg.MetadataRequest) {
+func (k *Enforcer) requestNames(ctx context.Context, req *kmsg.MetadataRequest) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	resp, err := req.RequestWith(ctx, k.o.Client)

@@ -39,8 +39,8 @@ type checkTime struct {
 type earlierTxns struct {
 	at   int64                      // the journal position from which every front held every topic; 0 until then
 	open kadm.DescribedTransactions // the transactions that were open at that position, and still are
-	// how far each partition was copied when the last of these transactions had ended; removed once all transactions below have their
-	// markers copied
+	// ends has how far each partition was copied when the last of these transactions had ended. A partition is removed once all
+	// transactions below that offset have their markers copied.
 	ends            map[partkey.Key]int64
 	ended           time.Time // when the last of these transactions was found to have ended; zero until then
 	groupsCheckedAt time.Time // when the copy of the groups' offsets was last checked
@@ -58,8 +58,8 @@ const (
 )
 
 // maintainTransactions repeats the maintenance of the zero-loss journal that only zero_loss.transactions needs, until ctx ends.
-func (k *Keeper) maintainTransactions(ctx context.Context) {
-	u := &txnUpkeep{journalUpkeep: journalUpkeep{Keeper: k}}
+func (k *Enforcer) maintainTransactions(ctx context.Context) {
+	u := &txnUpkeep{journalUpkeep: journalUpkeep{Enforcer: k}}
 	for ctx.Err() == nil {
 		sourceChanged := k.o.Source.SwitchChanged()
 		destinationChanged := k.o.Destination.SwitchChanged()
@@ -116,15 +116,15 @@ func (u *txnUpkeep) awaitEarlierTxns(ctx context.Context) (err error) {
 	var held int64
 	u.withPlanner(func(known zeroloss.UpkeepPlanner) {
 		s := known.Journal
-		// The entry is due if transactions should be protected but are not yet. This instance must also have read every lift that the
-		// journal has ended, or else its copy of the ledger is outdated.
+		// The entry is due if transactions should be protected but are not yet. This instance's copy of the ledger must also contain every
+		// lift that the journal lists as ended. Otherwise that copy is outdated.
 		due = s.TxnProtectionDue() && !s.EndedLifts.After(known.Lift)
 		switch {
 		case !due || !known.ClientsOnSource:
 			*e = earlierTxns{} // The entry is not due, or the source has no clients whose transactions could be open.
 		case e.at < max(s.ActivatedAt, s.CatchUpAfter, s.ForgotAt):
-			// Since the wait began, the hold has restarted, a front has begun to hold, or a front was lost. More transactions may have
-			// begun without the hold, so the wait starts over.
+			// Since the wait began, the hold has restarted, another front has begun to hold responses, or a front was lost. More
+			// transactions may have begun without the hold, so the wait starts over.
 			*e = earlierTxns{}
 		case e.at > s.At:
 			*e = earlierTxns{} // The wait began at a position that the journal doesn't have, as when the journal was lost.
@@ -216,10 +216,10 @@ func (u *txnUpkeep) hasMembersOnDestination(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	apart := u.bothHaveClients() // Groups that have moved with a wave are empty on the source, and are skipped.
+	bothInUse := u.bothHaveClients() // Groups that have moved with a wave are empty on the source, and are skipped.
 	own := func(name string) bool {
 		g, ok := listed[name]
-		return ok && (!apart || g.State != "Empty")
+		return ok && (!bothInUse || g.State != "Empty")
 	}
 	found, err := groupmove.ActiveReaders(ctx, u.o.DestinationClient, own, u.Protects)
 	return slices.ContainsFunc(found, func(g groupmove.Group) bool { return g.Kind != groupmove.Share }), err
@@ -241,8 +241,9 @@ func (u *txnUpkeep) describeOpenTxns(ctx context.Context, ids []string) (kadm.De
 	return all, err
 }
 
-// runIfDue calls f and updates l, if the interval every has passed since l, the clients use the source, and the journal is not sealed. f
-// gets the journal position of the previous run.
+// runIfDue calls f for a periodic clean-up whose last run is recorded in l, and then updates l. f gets the journal position of that last
+// run. A run is due when the interval every has passed. It is skipped unless the clients use the source and no failover has sealed the
+// journal.
 func (u *txnUpkeep) runIfDue(l *checkTime, every time.Duration, f func(s *zeroloss.State, at int64)) {
 	if time.Since(l.when) < every {
 		return

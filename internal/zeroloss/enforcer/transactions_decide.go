@@ -16,11 +16,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss/journal"
 )
 
-var _ zeroloss.TxnRecorder = (*Keeper)(nil)
+var _ zeroloss.TxnRecorder = (*Enforcer)(nil)
 
 // Decides implements [zeroloss.TxnRecorder]. It reports whether fronts must record each commit in the zero-loss journal before they
 // respond. A failover decides by these entries which transactions to keep.
-func (k *Keeper) Decides() (decides bool) {
+func (k *Enforcer) Decides() (decides bool) {
 	if !k.Active() {
 		return false
 	}
@@ -29,7 +29,7 @@ func (k *Keeper) Decides() (decides bool) {
 		return true
 	}
 	// If neither the journal nor the source's ledger provides zero_loss settings, the configuration file decides. So an instance that has
-	// just started lets no commit pass unrecorded.
+	// just started records every commit.
 	neitherRead := !loaded && k.ledgerSettings() == nil
 	return neitherRead && k.config.Load().settings.Transactions
 }
@@ -38,7 +38,7 @@ func (k *Keeper) Decides() (decides bool) {
 const recordTimeout = timing.AutoLiftAfter / 2
 
 // Record implements [zeroloss.TxnRecorder].
-func (k *Keeper) Record(ctx context.Context, st zeroloss.TxnStep) bool {
+func (k *Enforcer) Record(ctx context.Context, st zeroloss.TxnStep) bool {
 	st.ID = validUTF8(st.ID)
 	for since, named := time.Now(), false; ctx.Err() == nil; backoff.Sleep(ctx, pollInterval/10) {
 		if k.checkLifted(ctx, since) {
@@ -55,15 +55,15 @@ func (k *Keeper) Record(ctx context.Context, st zeroloss.TxnStep) bool {
 }
 
 // HasNewerIntent implements [zeroloss.TxnRecorder].
-func (k *Keeper) HasNewerIntent(st zeroloss.TxnStep) (newer bool) {
+func (k *Enforcer) HasNewerIntent(st zeroloss.TxnStep) (newer bool) {
 	st.ID = validUTF8(st.ID)
 	k.journal.Read(func(s *zeroloss.State) { newer = s.HasNewerIntent(&st) })
 	return newer
 }
 
 // Await implements [zeroloss.TxnRecorder]. It returns false if a failover has begun by the time the write is stored, because the failover
-// may already have read the ledger.
-func (k *Keeper) Await(ctx context.Context, stored <-chan struct{}) bool {
+// may have read the ledger before that write.
+func (k *Enforcer) Await(ctx context.Context, stored <-chan struct{}) bool {
 	for since := time.Now(); !k.checkLifted(ctx, since); {
 		select {
 		case <-stored:
@@ -79,7 +79,7 @@ func (k *Keeper) Await(ctx context.Context, stored <-chan struct{}) bool {
 
 // checkLifted reports whether a request no longer has to wait for the destination. With go_on, checkLifted itself lifts the hold once the
 // request has waited for too long.
-func (k *Keeper) checkLifted(ctx context.Context, waitsSince time.Time) bool {
+func (k *Enforcer) checkLifted(ctx context.Context, waitsSince time.Time) bool {
 	var goOnSet bool
 	k.journal.Read(func(s *zeroloss.State) { goOnSet = k.frontState(s).MayLiftHold() })
 	leaving, _ := k.clientsLeaving()
@@ -97,7 +97,7 @@ func validUTF8(text string) string { return strings.ToValidUTF8(text, "\uFFFD") 
 
 // resolveOffsetTopics fills in missing topic names from the topic ids, and replaces invalid UTF-8 in offsets. It reports whether all
 // offsets have a topic name afterwards.
-func (k *Keeper) resolveOffsetTopics(offsets []zeroloss.GroupOffset) bool {
+func (k *Enforcer) resolveOffsetTopics(offsets []zeroloss.GroupOffset) bool {
 	for i := range offsets {
 		o := &offsets[i]
 		o.Group = validUTF8(o.Group)
@@ -110,7 +110,7 @@ func (k *Keeper) resolveOffsetTopics(offsets []zeroloss.GroupOffset) bool {
 }
 
 // tryRecord makes one attempt to write a step to the journal, and reports whether the journal has accepted the step.
-func (k *Keeper) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has bool, _ error) {
+func (k *Enforcer) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 	if err := k.journal.Await(ctx, func(s *zeroloss.State) bool { return s.Ready(st) }); err != nil {
@@ -129,7 +129,7 @@ func (k *Keeper) tryRecord(ctx context.Context, st *zeroloss.TxnStep) (has bool,
 
 // Seal makes the journal ignore later entries about transactions, so that all partitions of a failover keep the same transactions. seq is
 // the failover's switch sequence number.
-func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
+func (k *Enforcer) Seal(ctx context.Context, seq int64) (err error) {
 	for k.Active() {
 		var sealed, decides bool
 		loaded := k.journal.Read(func(s *zeroloss.State) {
@@ -156,7 +156,7 @@ func (k *Keeper) Seal(ctx context.Context, seq int64) (err error) {
 }
 
 // FailoverOutcome implements [zeroloss.TxnRecorder].
-func (k *Keeper) FailoverOutcome(id string, who zeroloss.Identity, ownEpoch bool) (outcome zeroloss.FailoverOutcome) {
+func (k *Enforcer) FailoverOutcome(id string, who zeroloss.Identity, ownEpoch bool) (outcome zeroloss.FailoverOutcome) {
 	if !k.Active() {
 		return zeroloss.TxnNotRecorded
 	}
@@ -177,13 +177,13 @@ func (k *Keeper) FailoverOutcome(id string, who zeroloss.Identity, ownEpoch bool
 	return outcome
 }
 
-// hasEarlierEpoch reports whether t, a transaction that the failover has left out, is known to have a producer epoch below than. stop has
-// the producers' state that the failover has stored, and may be nil.
-func hasEarlierEpoch(stop *producers.FailoverState, t epoch.Txn, than int16) bool {
-	if stop == nil || stop.Producers[t.Producer] == nil {
+// hasEarlierEpoch reports whether t, a transaction that the failover has left out, is known to have a producer epoch below limit. state has
+// the producers' last batches as the failover has stored them, and may be nil.
+func hasEarlierEpoch(state *producers.FailoverState, t epoch.Txn, limit int16) bool {
+	if state == nil || state.Producers[t.Producer] == nil {
 		return false
 	}
-	return slices.ContainsFunc(stop.Producers[t.Producer].Batches, func(b producers.Batch) bool {
-		return b.Offset >= t.First && b.Epoch < than
+	return slices.ContainsFunc(state.Producers[t.Producer].Batches, func(b producers.Batch) bool {
+		return b.Offset >= t.First && b.Epoch < limit
 	})
 }

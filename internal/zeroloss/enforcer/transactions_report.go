@@ -17,7 +17,7 @@ import (
 
 // addTxnStatus adds to z and troubles whether transactions are protected. z must already contain the topics. missing is the cause to report
 // if zero_loss.transactions is not in force in the journal.
-func (k *Keeper) addTxnStatus(
+func (k *Enforcer) addTxnStatus(
 	z *verdict.ZeroLoss,
 	troubles *verdict.Findings,
 	facts zeroloss.LedgerFacts,
@@ -59,7 +59,7 @@ func (k *Keeper) addTxnStatus(
 }
 
 // reportTransactions adds the part about transactions to a failover's report, if zero_loss.transactions is set.
-func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, facts zeroloss.LedgerFacts, claim int64) {
+func (k *Enforcer) reportTransactions(ctx context.Context, r *zeroloss.Report, facts zeroloss.LedgerFacts, claim int64) {
 	var due bool
 	var offsets []zeroloss.GroupOffset
 	k.journal.Read(func(s *zeroloss.State) {
@@ -84,7 +84,7 @@ func (k *Keeper) reportTransactions(ctx context.Context, r *zeroloss.Report, fac
 }
 
 // uncoverableClause returns a clause that names the mirrored topics which zero_loss can never protect, or "" if there are none.
-func (k *Keeper) uncoverableClause() string {
+func (k *Enforcer) uncoverableClause() string {
 	names := slices.DeleteFunc(slices.Collect(maps.Keys(k.o.Destination.Topics())), func(topic string) bool {
 		return zeroloss.Coverable(topic) || ledger.IsDrillTopic(topic)
 	})

@@ -8,11 +8,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// While some waves are on each cluster, the keepers of both directions are active. Each keeper protects the topics that clients write on
-// its source.
+// While some waves are on each cluster, the Enforcers of both directions are active. Each Enforcer protects the topics that clients write
+// on its source.
 
 // bothHaveClients reports whether some waves use the source and others use the destination.
-func (k *Keeper) bothHaveClients() bool {
+func (k *Enforcer) bothHaveClients() bool {
 	if leaving, _ := k.clientsLeaving(); leaving {
 		return false
 	}
@@ -26,7 +26,7 @@ func (k *Keeper) bothHaveClients() bool {
 
 // movedToDestination reports whether a topic's wave has moved to the destination, so that the source only has a copy of the topic.
 // Responses for such a topic are not held, because its records come from the destination.
-func (k *Keeper) movedToDestination(topic string) bool {
+func (k *Enforcer) movedToDestination(topic string) bool {
 	p := k.o.Source.Partition(topic, 0)
 	if p == nil || p.Record == nil {
 		return false // The source's ledger doesn't list the topic as a copy.
@@ -40,7 +40,7 @@ func (k *Keeper) movedToDestination(topic string) bool {
 }
 
 // movedBefore reports whether a topic's wave had moved to the destination before the failover that claim identifies.
-func (k *Keeper) movedBefore(topic string, claim int64) bool {
+func (k *Enforcer) movedBefore(topic string, claim int64) bool {
 	p := k.o.Destination.Partition(topic, 0)
 	if p == nil || p.Record == nil {
 		return false
@@ -50,9 +50,10 @@ func (k *Keeper) movedBefore(topic string, claim int64) bool {
 	return onDestination.Side == epoch.SideDestination && onDestination.Seq <= claim && onSource.Side == epoch.SideSource
 }
 
-// closingEntry returns the journal entry that is written before a failover's report, and that makes fronts ignore all later progress. The
-// entry also drops the topics that had moved with a wave, because the source may have been lost before any instance could drop them.
-func (k *Keeper) closingEntry(claim int64) zeroloss.Entry {
+// closingEntry returns the journal entry that is written before a failover's report. The entry makes fronts ignore all later progress. It
+// also removes from the journal the topics that had already moved with a wave. The source may have been lost before any instance could
+// remove them.
+func (k *Enforcer) closingEntry(claim int64) zeroloss.Entry {
 	var topics []string
 	k.journal.Read(func(s *zeroloss.State) { topics = slices.Collect(maps.Keys(s.Parts)) })
 	return zeroloss.Entry{Close: true, Drop: slices.DeleteFunc(topics, func(topic string) bool { return !k.movedBefore(topic, claim) })}

@@ -38,8 +38,8 @@ func (a *Response) walkFetch(r *protocol.FetchResponse, f needVisitor, last bool
 			}
 
 			n := zeroloss.Need{Key: partkey.Of(t.Name, p.Partition), ID: t.ID, End: p.HighWatermark}
-			// reader is the consumer's position after this response. A consumer that gets no records is at the end of the log, as its
-			// isolation level defines it.
+			// reader is the consumer's position after this response. A consumer that gets no records is at the last stable offset, or with
+			// read_uncommitted at the high watermark.
 			reader := p.LastStableOffset
 			if a.uncommitted {
 				reader = p.HighWatermark
@@ -57,7 +57,8 @@ func (a *Response) walkFetch(r *protocol.FetchResponse, f needVisitor, last bool
 					p.Records[0] = a.releasableBatches(p.Records[0], *unmet)
 				}
 				a.hasReleasable = a.hasReleasable || len(p.Records[0]) > 0
-				if last { // Before the last pass, all of the records may still be copied in time.
+				if last {
+					// Only the final pass uses the shortened records. Until then, all of the records may still be copied in time.
 					end = endOf(p.Records[0], p.HighWatermark)
 				}
 				reader = max(start, end)

@@ -1,7 +1,7 @@
 // Package held makes the other cluster appear to clients like a follower of each partition. It finds the offsets that a response
-// acknowledges or shows, and removes those that the other cluster lacks, as a leader does whose follower lags. Client libraries are tested
-// only against that behaviour. The package works on responses as clients get them, so it needs no knowledge of how mirrored topics are
-// stored.
+// acknowledges or shows, and removes those that the other cluster lacks. A leader does the same when a follower lags, and client libraries
+// are tested only against that behaviour. The package works on responses as clients get them, so it needs no knowledge of how mirrored
+// topics are stored.
 //
 //   - held.go decides how long a response waits.
 //   - produce.go has the errors for writes, and refuses writes to a partition whose copy makes no progress.
@@ -71,7 +71,7 @@ type Response struct {
 }
 
 // partitionNeed says how far one partition of a held response must be copied before its part can be released. It also has the partition's
-// number in the order of the response, by which that part is found again.
+// index within the response, so that this part can be found again.
 type partitionNeed struct {
 	number int
 	zeroloss.Need
@@ -106,16 +106,18 @@ const (
 	// maxReadWait limits the hold of a Fetch or ListOffsets response. It is short, because the consumer's other partitions and its
 	// heartbeats wait too, and because the consumer repeats its request at once.
 	maxReadWait = 500 * time.Millisecond
-	// maxUnknownEndWait limits the hold of a ListOffsets response while the end offset to show is unknown, as for a new topic. It is longer
-	// than fronts need to notice that the zero-loss journal is unreachable, and to share their progress through the source's ledger.
+	// maxUnknownEndWait limits the hold of a ListOffsets response while the end offset to show is unknown, as for a new topic. The time
+	// must also suffice when the zero-loss journal becomes unreachable: the fronts must notice that, and share the copies' progress through
+	// the source's ledger.
 	maxUnknownEndWait = 4 * time.Second
-	// maxShareFetchWait limits the hold of a ShareFetch response. It is long, because each removal from a response uses up one of a
-	// record's few delivery attempts.
+	// maxShareFetchWait limits the hold of a ShareFetch response. After this time, the uncopied records are removed from the response. The
+	// time is long, because each removal uses up one of a record's few delivery attempts.
 	maxShareFetchWait = 5 * time.Second
 )
 
-// MaxWait returns how long the response may be held. A consumer doesn't wait for a copy that is known to lag, unless it would get no
-// records and repeat its request at once. For ListOffsets, the result shrinks when the end offsets become known.
+// MaxWait returns how long the response may be held. If the copy is known to lag, a consumer's response is not held, provided that it has
+// something to deliver. An empty response is still held, because the consumer would repeat its request at once. For ListOffsets, the result
+// shrinks when the end offsets become known.
 func (a *Response) MaxWait() time.Duration {
 	keepsUp := func(p partitionNeed) bool { return a.Policy.Lag(&p.Need) < zeroloss.LagsAfter }
 	switch {
@@ -137,7 +139,8 @@ func (a *Response) MaxWait() time.Duration {
 // with body. The result is nil if the body needs no change.
 func (a *Response) ReleasableBody(body []byte) ([][]byte, error) {
 	if reused := a.updateOverdue(body); !reused && len(a.unmet) == 0 && !a.endLowered {
-		return nil, nil // No sequence number can have been reused, all records are copied, and no end offset has to be lowered.
+		// No batch reuses the sequence number of an overdue batch, all records are copied, and no end offset has to be lowered.
+		return nil, nil
 	}
 
 	return a.walk(body, true, func(number int, _ zeroloss.Need) *zeroloss.Need {

@@ -31,8 +31,8 @@ type BatchHeader struct {
 func (h *BatchHeader) Batch() protocol.Batch { return h.Bytes[:] }
 
 // MarkOverdue remembers the batches that the broker has appended for a Produce request, because the client may stop waiting for the
-// response. kafkajs then resets the sequence numbers of all partitions in the request. So MarkOverdue also remembers the batches that need
-// not be held.
+// response. kafkajs then resets the sequence numbers of all partitions in the request. So MarkOverdue remembers all of the request's
+// batches, even those of partitions that are not held.
 func (a *Response) MarkOverdue(body []byte) {
 	if a.markedOverdue || len(a.Headers) == 0 {
 		return
@@ -66,8 +66,8 @@ func (a *Response) updateOverdue(body []byte) (reused bool) {
 
 	for i := 0; i < len(a.Headers); i++ {
 		if a.markedOverdue || a.failed {
-			// Passed would forget the producer's earlier overdue batches. But after a late or failed response, the producer may still reuse
-			// their sequence numbers.
+			// table.Passed would forget the producer's earlier overdue batches. But after a late or failed response, the producer may still
+			// reuse their sequence numbers.
 			break
 		}
 		if table.Empty() {

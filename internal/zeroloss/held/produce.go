@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// These are the messages for the two errors that a held write can get. They are the errors that a leader returns when a follower lags
+// These are the messages for the only two errors that a held or refused write gets. A leader returns the same errors when a follower lags
 // (Z16). After any error, some client libraries reuse a batch's sequence numbers for other records, which the broker then mistakes for
 // duplicates. So a front must not return an error sooner than a broker would.
 const (

@@ -135,7 +135,7 @@ type positionedRecord struct {
 	at int64
 }
 
-// applyResponse applies the records of a Fetch response. inflightBase is when the request was sent.
+// applyResponse applies the records of a Fetch response. sentAt is when the request was sent.
 func (f *follower) applyResponse(a *kmsg.FetchResponseTopicPartition, sentAt time.Time) error {
 	records, err := decodeFrom(a.RecordBatches, f.next)
 	if err != nil {
@@ -184,8 +184,9 @@ func (j *Journal) apply(s *zeroloss.State, records []positionedRecord) {
 
 var errNoSnapshot = errors.New("somebody has deleted its first records: delete the topic, and Lockstep begins a new one")
 
-// lookForSnapshot searches records for the first snapshot after whose position no record has been deleted. If it finds one, the follower
-// starts from the snapshot's state, and continues fetching at the snapshot's position.
+// lookForSnapshot searches records for the first usable snapshot. A snapshot is usable if the topic still has all records after the
+// snapshot's position. If lookForSnapshot finds one, the follower starts from the snapshot's state, and continues fetching at that
+// position.
 func (f *follower) lookForSnapshot(records []positionedRecord, end int64) error {
 	for _, r := range records {
 		if r.State != nil && r.State.At >= f.seek && r.State.At < r.at {

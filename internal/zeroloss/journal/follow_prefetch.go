@@ -26,8 +26,8 @@ const (
 	prefetchReads = 2 * readsPerTrip
 )
 
-// prefetchTarget contains what extra Fetch requests for the zero-loss journal need: the broker from which the regular reader has just
-// fetched successfully, and the state to which the fetched records are applied.
+// prefetchTarget is the broker and the in-memory state for the extra Fetch requests that speed up the reading of the zero-loss journal. The
+// requests go to the broker that has just served the regular reader, and their records are applied to the state.
 type prefetchTarget struct {
 	*leader
 	state *zeroloss.State
@@ -50,7 +50,8 @@ func (j *Journal) Prefetch() { ctxsync.Wake(j.prefetchWake) }
 func (j *Journal) prefetchLoop(ctx context.Context) {
 	var reads errgroup.Group
 	defer func() { _ = reads.Wait() }()
-	// The limit is needed because a broker responds to these requests only after the follower's Fetch, which may be waiting for records.
+	// The number of concurrent requests must be limited. A broker responds to them only after the follower's regular Fetch, which may be
+	// waiting for records.
 	reads.SetLimit(prefetchReads)
 	for left := 0; ; left-- {
 		if left == 0 || len(j.prefetchWake) > 0 {

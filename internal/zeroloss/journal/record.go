@@ -50,7 +50,8 @@ func (r record) encode() ([]byte, error) {
 }
 
 // decode decodes a record's value. For a value that Lockstep has not written, decode returns an empty record, so that all readers skip it
-// alike. decode fails for a newer format, whose entries might forbid what the earlier entries allow.
+// alike. A record in a newer format is an error. Skipping it would be unsafe, because its entries might forbid what the earlier entries
+// allow.
 func decode(value []byte) (record, error) {
 	if !bytes.HasPrefix(value, []byte("{")) {
 		if packed, err := gzip.NewReader(bytes.NewReader(value)); err == nil {

@@ -42,14 +42,14 @@ type Stream struct {
 }
 
 // TxnIDHash is a checksum of a transactional id, which distinguishes two producers that have the same producer id. Both clusters count
-// producer ids from 0, so a producer that has moved may share its id with one that has started on the new cluster. The zero value stands
+// producer ids from 0. So a producer that has moved may share its id with one that has started on the new cluster. The zero value stands
 // for an unknown transactional id, and matches any.
 type TxnIDHash uint32
 
 // Anonymous is the TxnIDHash of batches without a transactional id.
 const Anonymous TxnIDHash = 1
 
-// With returns the hash of o's transactional id with the bytes of id appended.
+// With extends the hash o by the bytes of id, and returns the result. To hash a whole transactional id, start from [Anonymous].
 func (o TxnIDHash) With(id []byte) TxnIDHash {
 	return TxnIDHash(crc32.Update(uint32(o), crc32.IEEETable, id))
 }
@@ -74,12 +74,13 @@ type Batch struct {
 }
 
 // precedes reports whether the batch was sent before a request that arrived at the given time. A batch that was sent after the request
-// can't have become overdue within the duration After.
+// would need more than the duration After to become overdue. So a batch that became overdue sooner was sent before the request.
 func (b Batch) precedes(arrivedAt time.Time) bool {
 	return b.addedAt.Sub(arrivedAt) <= After || b.At < arrivedAt.Unix()
 }
 
-// Expired reports whether the batch is so old that the brokers have forgotten its producer, unless the producer has written again since.
+// Expired reports whether the batch is older than KeptFor. By then the brokers have forgotten its producer, unless the producer has written
+// again.
 func (b Batch) Expired() bool { return time.Since(time.Unix(b.At, 0)) > KeptFor }
 
 // sameSequence reports whether the broker has treated two batches of one stream as the same batch.
@@ -90,9 +91,9 @@ func (b Batch) sameSequence(o Batch) bool {
 	return sameSequence && (b.Offset == o.Offset || min(b.Offset, o.Offset) < 0)
 }
 
-// Table is the set of batches that one cluster's brokers have appended, but whose producers may believe them to have failed because a front
-// held the response. A front uses it to detect a producer that reuses a sequence number for different records. It is safe for concurrent
-// use, and no method blocks.
+// Table is the set of overdue batches on one cluster. The brokers have appended these batches, but a front has held the responses, so the
+// producers may believe that the writes have failed. A front uses the Table to detect a producer that reuses a sequence number for
+// different records. It is safe for concurrent use, and no method blocks.
 type Table struct {
 	nonEmpty atomic.Bool
 	changed  chan struct{}

@@ -15,10 +15,10 @@ type Request struct {
 	Operation, Resource, Name string
 }
 
-// Authorizer evaluates a cluster's ACLs as Kafka's StandardAuthorizer does, except that it has no super users. A test compares its
-// decisions with those of real brokers.
+// Authorizer decides from a cluster's ACLs whether a request is allowed. It behaves like Kafka's StandardAuthorizer, except that it has no
+// super users. A test compares its decisions with those of real brokers.
 type Authorizer struct {
-	allowIfNoACL bool // allow.everyone.if.no.acl.found
+	allowIfNoACL bool // the broker config allow.everyone.if.no.acl.found
 	byPattern    map[pattern]map[string][]ledger.ACL
 	byPrincipal  map[string][]ledger.ACL
 }

@@ -37,12 +37,12 @@ type Gain struct {
 	Guess *Guess // nil if the user's principals are known for certain
 }
 
-// Gains returns one example of a gain for each ACL that causes gains. An empty result means that the destination refuses every request that
-// the source refuses, for all users who may move.
+// Gains finds the rights that users would gain by moving to the destination, and returns one example for each ACL that causes a gain. An
+// empty result means that the destination refuses every request that the source refuses, for all users who may move.
 //
-// There is one exception. For a resource that is neither selected nor mirrored, the destination's own ACLs and its default may allow more,
-// unless the source has a DENY for the request. Without this exception, clients could never return to a cluster that has more resources
-// than were mirrored.
+// There is one exception, for resources that the mirror neither selects nor mirrors. For these, the destination's own ACLs and its default
+// may allow more, unless the source has a DENY for the request. Without this exception, clients could never return to a cluster that has
+// more resources than were mirrored.
 func (c Clusters) Gains() []Gain {
 	compared := &comparison{
 		Clusters:        c,
@@ -64,8 +64,8 @@ type comparison struct {
 	sourcePatterns []pattern
 
 	gains           []Gain
-	reportedRules   map[ledger.ACL]bool // the Rule of each gain found so far that is certain
-	reportedGuesses map[Guess]bool      // the Guess of each gain found so far that is uncertain
+	reportedRules   map[ledger.ACL]bool // the ACLs that cause the certain gains found so far
+	reportedGuesses map[Guess]bool      // the reasons for doubt in the uncertain gains found so far
 }
 
 // run finds the gains. It examines only the ACLs that exist on just one cluster, because only such an ACL can cause a gain. So if the
@@ -75,8 +75,8 @@ func (c *comparison) run() {
 	commonDenies := c.missingDenies(everybody)
 	commonAllows := c.extraAllows(everybody)
 	unguarded := c.unguarded()
-	for _, mover := range c.movingUsers() {
-		for m := range mover.pairs {
+	for _, user := range c.movingUsers() {
+		for m := range user.pairs {
 			if m.guess != nil && c.reportedGuesses[*m.guess] {
 				break
 			}
@@ -115,8 +115,9 @@ func (c *comparison) extraAllows(m principalPair) (extra []ledger.ACL) {
 	return extra
 }
 
-// unguarded returns the selected resources that everybody may use at the destination because they have no ACL there, unless the same is
-// true at the source. The candidates are the patterns of the source's ACLs, the mirrored topics, and the wildcard of each type of resource.
+// unguarded returns the selected resources that everybody may use at the destination because they have no ACL there. It omits the resources
+// that are open in the same way at the source. It checks the patterns of the source's ACLs, the mirrored topics, and the wildcard of each
+// type of resource.
 func (c *comparison) unguarded() []pattern {
 	if !c.to.allowIfNoACL {
 		return nil
@@ -161,8 +162,8 @@ func (c *comparison) topicsOf(p pattern) []string {
 	return c.Topics[first:end]
 }
 
-// comparedFully reports whether an ALLOW of the destination is checked for gains on all its resources. Any other ALLOW is checked only on
-// the mirrored topics.
+// comparedFully reports whether an ALLOW of the destination must be compared with the source's ACLs on all resources that the ALLOW covers.
+// If not, the ALLOW is compared only on the mirrored topics.
 func (c *comparison) comparedFully(allow ledger.ACL) bool { return c.Copies[allow] || c.Selects(allow) }
 
 // checkDeny searches for gains on the resources of a DENY of the source, and on each overlap between that DENY and an ALLOW of the
@@ -220,17 +221,18 @@ func (c *comparison) checkUnguarded(m principalPair, unguarded []pattern) {
 	}
 }
 
-// alreadyReported reports whether a gain with the same rule or the same guess was found earlier. Another such gain would only repeat the
-// message.
+// alreadyReported reports whether an earlier gain has the same cause: the same ACL, or the same doubt about a user's principal. Another
+// such gain would only repeat the message.
 func (c *comparison) alreadyReported(m principalPair, rule ledger.ACL) bool {
 	if c.reportedRules[rule] {
 		return true // A gain that is certain has been found for this rule already.
 	}
-	// m has a guess if it is not known which principal the brokers give the user. Each guess is reported only once, whatever the rule.
+	// m.guess is set if it is not known which principal the brokers give the user. Each such doubt is reported only once, whatever the ACL.
 	return m.guess != nil && c.reportedGuesses[*m.guess]
 }
 
-// checkPattern adds a gain to the result if rule causes a gain for some operation on the pattern's sample name.
+// checkPattern tries each operation on one resource name that represents the pattern p. If the ACL rule makes the user gain the right to an
+// operation, checkPattern adds that gain to the result.
 func (c *comparison) checkPattern(m principalPair, rule ledger.ACL, p pattern, host string) {
 	for _, operation := range Operations(p.resource) {
 		q := Request{Host: host, Operation: operation, Resource: p.resource, Name: p.sampleName()}

@@ -55,8 +55,8 @@ type Guess struct {
 	Key  string      // if User is nil: the broker config in which the clusters differ
 }
 
-// movingUsers returns all users who may move. Users whose principals are certain come first, so that a gain is attributed to a guess only
-// if nothing else explains the gain.
+// movingUsers returns all users who may move to the destination. Users whose principals are certain come first. So a gained right is blamed
+// on an uncertain principal only if nothing else explains it.
 func (c *comparison) movingUsers() []movingUser {
 	var certain, guessed []movingUser
 	for _, m := range slices.Concat(c.listedUsers(), c.unlistedUsers()) {
@@ -72,7 +72,7 @@ func (c *comparison) movingUsers() []movingUser {
 // listedUsers returns the users that have an entry in the users file.
 func (c *comparison) listedUsers() (all []movingUser) {
 	n := c.Names
-	// A source principal without a DENY gains no more than unknownPrincipal does, so it needs no comparison of its own.
+	// A source principal without a DENY gains no more rights than a principal that appears in no ACL. So it needs no comparison of its own.
 	othersFrom := slices.DeleteFunc(unmappedPrincipals(c.from, n.AtDestination), func(p string) bool {
 		return !slices.ContainsFunc(c.from.byPrincipal[p], isDeny)
 	})

@@ -69,7 +69,7 @@ func NewRenamedPlan(n principals.Translator, want, have, memory []ledger.ACL, de
 	return p
 }
 
-// WithoutStale removes from rules the ACLs that the mirror in the opposite direction has copied to the source under an older users file.
+// WithoutStale removes from rules the ACLs that the mirror in the opposite direction has copied to the source under a different users file.
 // theirs is that mirror's [Plan].Memory. Such an ACL would be copied back for a different user, and each mirror would then keep the other
 // mirror's copy in existence.
 func WithoutStale(n principals.Translator, rules, theirs []ledger.ACL) []ledger.ACL {
@@ -90,7 +90,7 @@ func WithoutStale(n principals.Translator, rules, theirs []ledger.ACL) []ledger.
 }
 
 // UnmappedProblems reports the ACLs that [Rename] could not translate to a principal of the destination. An untranslated DENY blocks a
-// switch if its user may move. The DENY blocks even if no ACL allows the request to all users, because it is not known which of the
+// switch if its user may move. That holds even if no ALLOW for all users covers the request, because it is not known which of the
 // destination's own ACLs apply to that user.
 func UnmappedProblems(n principals.Translator, unmapped []ledger.ACL) (found []problem.Problem) {
 	denied := map[string]bool{}

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// ACLOptions are a mirror's settings for copying the source's ACLs.
-type ACLOptions struct {
+// Options are a mirror's settings for copying the source's ACLs.
+type Options struct {
 	Enabled bool
 	DryRun  bool // only report the changes, without making them
 	// Include and Exclude match an ACL's resource in the form "type:name", where the type is topic, group, transactional_id, cluster and so
@@ -24,8 +24,8 @@ type ACLOptions struct {
 	AtOnce bool
 }
 
-// NewACLOptions returns options with the given regular expressions compiled.
-func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
+// NewOptions returns options with the given regular expressions compiled.
+func NewOptions(include, exclude, users []string) (o Options, err error) {
 	for _, x := range []struct {
 		list []string
 		to   *[]*regexp.Regexp
@@ -38,9 +38,9 @@ func NewACLOptions(include, exclude, users []string) (o ACLOptions, err error) {
 	return o, nil
 }
 
-// Selects reports whether a rule of the source is copied. A rule for a single
-// topic is copied only if the mirror selects that topic.
-func Selects(o *ACLOptions, r ledger.ACL, f *topicrules.TopicFilter) bool {
+// Selects reports whether an ACL of the source is selected for copying. An ACL for a single topic is selected only if the mirror selects
+// that topic.
+func Selects(o *Options, r ledger.ACL, f *topicrules.TopicFilter) bool {
 	what := strings.ToLower(r.Resource) + ":" + r.Name
 	switch {
 	case !topicrules.Matches(o.Include, what), topicrules.Matches(o.Exclude, what), topicrules.Matches(o.Users, r.Principal):
@@ -93,8 +93,8 @@ func allowsChanges(r ledger.ACL) bool {
 	return false
 }
 
-// readOnlyParts returns the ACLs for reading and describing that are implied by r, if r is for the operation ALL. They are granted in place
-// of r while the copying of r is deferred.
+// readOnlyParts returns the ACLs for reading and describing that r implies, if r is for the operation ALL. Otherwise it returns nil. These
+// ACLs are granted in place of r while the copying of r is deferred.
 func readOnlyParts(r ledger.ACL) []ledger.ACL {
 	if r.Operation != "ALL" {
 		return nil
@@ -196,7 +196,7 @@ func NewPlan(want, have, memory []ledger.ACL, deferred func(ledger.ACL) bool) Pl
 	return p
 }
 
-// Remembered returns the rules that the source had at the last sync.
+// Remembered returns the ACLs that the source had at the last sync.
 func Remembered(memory []ledger.ACL) (rules []ledger.ACL) {
 	for _, r := range memory {
 		if r.Wanted {
@@ -270,7 +270,7 @@ func withoutFlags(r ledger.ACL) ledger.ACL {
 	return r
 }
 
-// Compare orders rules by resource, principal and operation.
+// Compare orders ACLs by resource, principal and operation.
 func Compare(a, b ledger.ACL) int {
 	return cmp.Or(
 		cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name),

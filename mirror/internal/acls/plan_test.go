@@ -31,7 +31,7 @@ func topicRule(name, who, op string) ledger.ACL {
 }
 
 func TestACLSelection(t *testing.T) {
-	o, err := NewACLOptions([]string{"topic:.*", "group:app-.*"}, []string{"topic:secret.*"}, []string{"User:admin"})
+	o, err := NewOptions([]string{"topic:.*", "group:app-.*"}, []string{"topic:secret.*"}, []string{"User:admin"})
 	require.NoError(t, err)
 	f, err := topicrules.NewTopicFilter([]string{"orders.*", "secret"}, nil)
 	require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestACLSelection(t *testing.T) {
 	} {
 		require.Equal(t, x.want, Selects(&o, x.r, f), "%s", &x.r)
 	}
-	_, err = NewACLOptions(nil, []string{"("}, nil)
+	_, err = NewOptions(nil, []string{"("}, nil)
 	require.ErrorContains(t, err, "ACL expression")
 }
 

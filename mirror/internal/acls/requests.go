@@ -90,7 +90,7 @@ func (p *Plan) Apply(ctx context.Context, cl *kgo.Client) error {
 	return nil
 }
 
-// Create adds rules to the destination.
+// Create adds ACLs to the destination.
 func Create(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	for part := range slices.Chunk(rules, aclChunk) {
 		req := kmsg.NewPtrCreateACLsRequest()
@@ -118,7 +118,7 @@ func Create(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	return nil
 }
 
-// Delete removes rules from the destination.
+// Delete removes ACLs from the destination.
 func Delete(ctx context.Context, cl *kgo.Client, rules []ledger.ACL) error {
 	for part := range slices.Chunk(rules, aclChunk) {
 		req := kmsg.NewPtrDeleteACLsRequest()

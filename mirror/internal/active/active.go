@@ -23,7 +23,8 @@ type Set[T any] struct {
 	lastRemoval       uint64 // the clock when an entry was last removed
 }
 
-// Entry is the handle of one value in a [Set]. It is used to make the value active or idle, and to remove the value.
+// Entry is the handle of one value in a [Set], which keeps the values that have work to do apart from the idle ones. The handle is used to
+// make the value active or idle, and to remove the value.
 type Entry[T any] struct {
 	set     *Set[T]
 	value   T
@@ -105,8 +106,8 @@ func (m *Entry[T]) Idle() (since Cursor, idle bool) {
 	return Cursor(m.changed), m.at != nil && m.reasons == 0
 }
 
-// Cursor is a logical time in the history of a [Set]. A caller keeps a Cursor to find out later which entries have changed since that time.
-// The zero value is earlier than all other values.
+// Cursor is a logical time in the history of a [Set] of active and idle entries. A caller keeps a Cursor to find out later which entries
+// have changed since that time. The zero value is earlier than all other values.
 type Cursor uint64
 
 // Since returns the values of the active entries, and of the entries that have changed after *c. It then advances *c to the present. So a

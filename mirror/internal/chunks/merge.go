@@ -11,8 +11,9 @@ import (
 // time (M21), so each small batch would otherwise cost a round trip. When the mirror has caught up, a Fetch response contains one batch,
 // and nothing is merged.
 //
-// Batches are merged only if one stamp in the merged batch's header can describe them all. So they must have the same leader epoch and
-// flags, and no hole between them. A later truncation inside a merged batch hides the whole batch, and its records are fetched again.
+// A mirrored batch's header stores only one source offset, one leader epoch and one set of flags. So merged batches must have the same
+// leader epoch and flags, and normally no hole between them. A later truncation inside a merged batch hides the whole batch, and its
+// records are fetched again.
 //
 // Batches with holes inside must be re-encoded anyway, so they are also merged across the holes between them
 // (protocol.Recoder.MergeSparseAs). On compacted topics, where holes are common, all small batches are merged across holes. On other
@@ -43,9 +44,11 @@ type Eagerness uint8
 // Each level also merges all batches that the lower levels merge.
 const (
 	OnlySmall Eagerness = iota
-	// Uncompressed also merges uncompressed batches of up to half of MergeMax, and allows larger merged batches.
+	// Uncompressed also merges uncompressed batches whose size is up to half of MergeMax. It also allows the merged batch to be larger.
 	Uncompressed
-	Compressed // Compressed does the same for compressed batches, except with gzip, which takes longer than a round trip.
+	// Compressed also merges compressed batches of that size. Gzip batches are excluded, because compressing them again takes longer than a
+	// round trip.
+	Compressed
 )
 
 // Merger collects consecutive small batches of the source, so that the mirror can write them to the destination as one batch.
@@ -151,7 +154,7 @@ func (r *Merger) Take() (all Chunk, parts []protocol.Batch) {
 		all.Next = c.Next
 		all.Count += c.Count
 		all.MaxTS = max(all.MaxTS, c.MaxTS)
-		// FlagOpen describes the end of the batch, so the last part determines it.
+		// FlagOpen says whether a transaction is open at the end of the batch, so the merged batch takes the flag from its last part.
 		all.Stamp.Flags = all.Stamp.Flags&^epoch.FlagOpen | c.Stamp.Flags&epoch.FlagOpen
 	}
 	if r.sparse {

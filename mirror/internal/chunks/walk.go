@@ -14,32 +14,32 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ErrBareMirror means that the source's batch headers contain the offsets and epochs that a Lockstep mirror stores in them. So the source
-// is itself a mirror's destination, and is being read without its proxy (H18).
+// ErrBareMirror means that the source is itself the destination of a Lockstep mirror, and is being read without its proxy (H18). This shows
+// in the batch headers, which contain the offsets and epochs that a mirror stores in them.
 var ErrBareMirror = errors.New("the source is itself a Lockstep mirror and is read without its proxy: " +
 	"set source.bootstrap to the addresses of that proxy")
 
 // Chunk is one piece of a Fetch response from the source, as the mirror processes it: either a batch to write to the destination, or a
 // range of offsets to skip.
 type Chunk struct {
-	Batch       protocol.Batch // the batch as the source sent it, or nil for a range to skip
-	Base        int64          // the chunk covers the source offsets [Base, Next)
-	Next        int64
-	Count       int64 // Count is the number of offsets that the batch occupies on the destination, where it has no holes.
-	Epoch       int32
-	Stamp       protocol.Stamp // complete except for the generation number
-	NeedsRecode bool           // the batch has holes or LogAppendTime, and needs Densify
-	TxnOpen     bool           // for a skipped range: a source transaction is open at Next
-	MaxTS       int64          // the batch's maximum timestamp, in milliseconds
+	Batch protocol.Batch // the batch as the source sent it, or nil for a range to skip
+	Base  int64          // the chunk covers the source offsets [Base, Next)
+	Next  int64
+	Count int64 // Count is the number of offsets that the batch occupies on the destination, where it has no holes.
+	Epoch int32
+	// Stamp holds the source offset and epoch for the mirrored batch's header. Only its field Gen is not set yet.
+	Stamp       protocol.Stamp
+	NeedsRecode bool  // the batch has holes or LogAppendTime, and needs Densify
+	TxnOpen     bool  // for a skipped range: a source transaction is open at Next
+	MaxTS       int64 // the batch's maximum timestamp, in milliseconds
 }
 
 // Cursor is the mirror's read position in a source partition, with the leader epoch and the open transactions at that position. [Walk]
 // carries it from one Fetch response to the next.
 type Cursor struct {
 	Position int64 // the next source offset to copy
-	// Floor is the source offset at which the mirrored and queued batches end. It is never below the first source offset of the log range
-	// that is being written (the open span). A batch that begins below Position is appended whole, unless the batch also begins below
-	// Floor.
+	// Floor is the source offset at which the mirrored and queued batches end. Floor is never below the start of the part of the log that
+	// the mirror is now writing. A batch that begins below Position is appended whole, unless the batch also begins below Floor.
 	Floor    int64
 	HoleBase int64 // the offset from which the hole before the next batch is measured
 	Epoch    int32 // the leader epoch of the last batch that was read, or -1

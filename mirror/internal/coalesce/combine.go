@@ -40,9 +40,9 @@ type waiter[T any] struct {
 	ctxErr func() error
 }
 
-// Do passes item to send, and returns when send has returned. All items that arrive for key while an earlier send is running go into the
-// same call of send, and their callers get the same error. That call uses the first caller's send and context, so if the first caller's
-// context ends, the other callers fail too.
+// Do passes item to send, and returns when send has returned. While one send is running, further items for the same key are collected for
+// the next send, and their callers all get its error. The combined call uses the first caller's function and context. So if the first
+// caller's context ends, the other callers fail too.
 //
 // If ctx ends before send begins, the item is not sent. If ctx ends later, send may still be using the item after Do has returned.
 func (l *Batcher[K, T]) Do(ctx context.Context, key K, item T, send func(context.Context, ...T) error) error {

@@ -10,7 +10,7 @@ import (
 // ResponseCache keeps the newest response to a request that many callers need. Only one caller sends the request at a time. The other
 // callers reuse the response if it is recent enough for them. The zero value is ready for use.
 type ResponseCache[T any] struct {
-	turn      ctxsync.Lock
+	lock      ctxsync.Lock
 	requested time.Time
 	value     T // shared by all callers, so it must not be modified
 	err       error
@@ -25,12 +25,12 @@ func (r *ResponseCache[T]) Get(
 	since time.Time,
 	request func() (T, error),
 ) (value T, requested time.Time, err error) {
-	came := now()
-	if err := r.turn.Acquire(ctx); err != nil {
-		return value, came, err
+	called := now()
+	if err := r.lock.Acquire(ctx); err != nil {
+		return value, called, err
 	}
-	defer r.turn.Release()
-	if r.requested.After(since) && (r.err == nil || r.ended.After(came)) {
+	defer r.lock.Release()
+	if r.requested.After(since) && (r.err == nil || r.ended.After(called)) {
 		return r.value, r.requested, r.err
 	}
 	requested = now()

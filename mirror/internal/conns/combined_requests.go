@@ -32,11 +32,12 @@ const (
 )
 
 // Share is like With, for a function f that only reads. Each request of f for a single partition is combined with the requests of other
-// callers, because a request costs a broker far more than a further partition in a request. Once a request gets no usable response in this
-// way, f sends that request and all later ones separately.
+// callers. That saves the broker work, because a request costs far more than a further partition in a request. If a combined request gives
+// f no usable response, that request and all later requests of f are sent separately.
 func (p *Pool) Share(ctx context.Context, addr string, f func(Broker) error) error {
 	p.mu.Lock()
-	// The versions are cached, because many callers that each borrowed a connection to get them would open new connections.
+	// The broker's API versions are cached. Otherwise each caller would borrow a connection to get them, and many new connections would be
+	// opened.
 	s := &combiningBroker{pool: p, addr: addr, version: p.apiVersions[addr]}
 	p.mu.Unlock()
 	if s.version == nil {
@@ -206,7 +207,7 @@ func mergeRequests(all []*partitionRequest) kmsg.Request {
 				fetch.Topics = append(fetch.Topics, kmsg.FetchRequestTopic{Topic: q.partition.topic, TopicID: q.partition.id})
 			}
 			p := r.Topics[0].Partitions[0]
-			// Only the first partition of a Fetch gets a batch that exceeds this limit (KIP-74).
+			// A batch that exceeds this limit is returned only for the first partition of a Fetch (KIP-74).
 			p.PartitionMaxBytes = sharedPartitionBytes
 			fetch.Topics[i].Partitions = append(fetch.Topics[i].Partitions, p)
 		}

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
-// lookupConns is the maximum number of concurrent look-ups of one priority at one broker, and also of idle connections to one broker. When
-// thousands of partitions start together, their look-ups wait for a free connection.
+// lookupConns is the maximum number of concurrent look-ups of one priority at one broker. It is also the maximum number of idle connections
+// to one broker. When thousands of partitions start together, their look-ups wait for a free connection.
 const lookupConns = 16
 
 // Pool is a pool of connections to a cluster's brokers, for the mirror's occasional requests, such as looking up offsets or reading a log
@@ -25,7 +25,8 @@ type Pool struct {
 	slots map[slotKey]chan struct{}
 }
 
-// connStore holds the idle and spare broker connections of a [Pool], and the recent dial errors. Several pools can share one connStore.
+// connStore holds the unused broker connections of a connection [Pool], and the recent dial errors. Several pools can share one connStore,
+// and then lend the same connections.
 type connStore struct {
 	d   *kconn.Dialer
 	rtt atomic.Int64 // the result of Pool.RoundTrip
@@ -43,7 +44,7 @@ type connStore struct {
 // [kconn.Conn.Version] of a connection to that broker.
 type versionFunc func(key, lo, hi int16) (int16, error)
 
-// slotKey identifies the look-ups that share one limit on concurrent connections: the look-ups for the same broker with the same priority.
+// slotKey is the key for a [Pool]'s limit on concurrent requests. Requests to the same broker with the same priority share one limit.
 type slotKey struct {
 	addr  string
 	level priority.Level
@@ -263,7 +264,8 @@ func (p *Pool) WithUnlimited(ctx context.Context, addr string, f func(c *kconn.C
 		case err == nil || !broken:
 			return err // The call has succeeded, or its error is not that of a broken connection.
 		case try >= lookupConns:
-			return err // More connections have broken than the pool keeps idle, so stale idle connections are not the cause.
+			// More connections have broken than the pool keeps idle. So the cause is not that the broker has closed idle connections.
+			return err
 		case ctx.Err() != nil:
 			return err // The caller's context has ended, so f is not retried.
 		}

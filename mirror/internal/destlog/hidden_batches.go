@@ -13,9 +13,9 @@ import (
 // cleaner keeps the latest record of a key even if that record is hidden, and clients then lose the key (H1). The methods in this file find
 // the hidden batches that could displace a visible record.
 
-// FindAbandonedWrites adds to r the hidden batches whose records have not been written again as visible records (H1). It reads between the
-// last visible batch of each finished mirrored span and the start of the next span, because writes with an unknown outcome land there. It
-// skips everything below the broker's offset from.
+// FindAbandonedWrites adds to r the hidden batches whose records have not been written again as visible records (H1). Such batches come
+// from writes with an unknown outcome. They lie between the last visible batch of a finished mirrored range of the log and the start of the
+// next range, so only these gaps are read. Everything below the broker's offset from is skipped.
 func (d *Reader) FindAbandonedWrites(
 	ctx context.Context,
 	c conns.Broker,
@@ -48,11 +48,12 @@ func (d *Reader) FindAbandonedWrites(
 	return nil
 }
 
-// CheckReplacement checks the second copy of a compacted partition's records, which was appended to replace the log that clients currently
-// see. own is the first span that was written for this copy.
+// CheckReplacement checks a replacement: a second copy of a compacted partition's records, which is appended to replace the records that
+// clients currently see. own is the first range of the log that was written for the replacement.
 //
-// clean is false if the log has a hidden batch whose records the copy will not write again after that batch (H1). shared is true if such
-// batches affect only the records from own on, so that the part which the copy shares with the current log can be kept.
+// clean is false if the log has a hidden batch, and the replacement will not write that batch's records again after it (H1). shared is true
+// if such batches affect only the records from own on. The records before own, which the replacement shares with the current log, can then
+// be kept.
 func (d *Reader) CheckReplacement(
 	ctx context.Context,
 	c conns.Broker,
@@ -68,17 +69,17 @@ func (d *Reader) CheckReplacement(
 		if err := SetVirtualCount(raw, &x); err != nil {
 			return err
 		}
-		// The copy doesn't repeat a batch that lies above the end of the current log. Such a batch is a delayed write of the records that
-		// would have been mirrored next, had there been no failover.
+		// The replacement doesn't repeat a batch that lies above the end that clients currently see. Such a batch is a delayed write of
+		// records that the mirror was copying when the failover began.
 		same := x.Stamped && b.Log.Chain.At(x.V) == x.Epoch && x.V+max(x.Count, x.VCount, 1) <= b.Shadow.Target
 		switch _, v := w.Next(x); {
 		case v == epoch.Live || v == epoch.Hidden || x.Control:
 			// Neither a visible batch, nor Lockstep's own padding, nor a transaction marker can displace a visible record.
 		case x.P < own.PStart:
-			// The batch lies before the copy in the broker's log, so the log cleaner keeps the copy's records.
+			// The batch lies before the replacement in the broker's log, so the log cleaner keeps the replacement's records.
 		case same && x.V >= w.V():
-			// The batch repeats visible records that the copy has not reached yet, so the copy will write these records again after the
-			// batch.
+			// The batch repeats visible records that the replacement has not reached yet. So the replacement will write these records again
+			// after the batch.
 		default:
 			clean = false
 			shared = shared && same && x.V >= own.VStart

@@ -40,8 +40,8 @@ func (d *Reader) BrokerEpochs(ctx context.Context, c conns.Broker, dst conns.Lea
 	return chain, nil
 }
 
-// NativeEpochs returns the part of the broker's leader epoch history that is needed for s, the span that clients have been writing since
-// the failover. The result starts at the batch before the span, or at the end of that batch's epoch if that offset is lower.
+// NativeEpochs returns the broker's leader epoch history for s, the range of the log that clients have been writing since the failover. The
+// history starts at the batch before s, or at the end of that batch's epoch if that offset is lower.
 func (d *Reader) NativeEpochs(ctx context.Context, c conns.Broker, s *epoch.Span, dst conns.Leader, ph Ends) (epoch.Chain, error) {
 	from := max(s.PStart-1, 0)
 	e, end, err := conns.EndOfEpoch(ctx, c, d.Topic, d.Partition, dst.Epoch, s.PEpoch)
@@ -49,8 +49,8 @@ func (d *Reader) NativeEpochs(ctx context.Context, c conns.Broker, s *epoch.Span
 		return nil, err
 	}
 	if e == s.PEpoch && end >= s.PStart {
-		// The broker has lost no records below the span. No batch is read to confirm the epoch, because the log cleaner may have removed
-		// every batch of that epoch (H4).
+		// The broker has lost no records from before the failover. No batch is read to confirm the epoch, because the log cleaner may have
+		// removed every batch of that epoch (H4).
 		rest, err := d.BrokerEpochs(ctx, c, dst, end, ph)
 		chain := epoch.Chain{{Epoch: e, Start: min(max(from, ph.Start), ph.End)}}
 		for _, x := range rest {
@@ -76,7 +76,7 @@ func (d *Reader) ReadFailoverEnd(
 ) (*epoch.StopOpened, error) {
 	o := &epoch.StopOpened{PEpoch: dst.Epoch, Last: -1}
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
-		o.Last = l.Spans[i].PEpoch // The last batch is visible, so it has the leader epoch of its span.
+		o.Last = l.Spans[i].PEpoch // The last batch is visible, so its leader epoch is stored in the offset mapping.
 	} else {
 		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
 			o.Last = b.PartitionLeaderEpoch()

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// VirtualAt translates the broker's offset at into the offset that clients see for the first visible record at or after it. If at lies
-// within a batch whose records the mirror has renumbered, the result is the batch's base offset.
+// VirtualAt takes the broker's offset at, and finds the first visible record at or after it. It returns the offset that clients see for
+// that record. If at lies within a batch whose records the mirror has renumbered, the result is the batch's base offset.
 func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, ph Ends, at int64) (int64, error) {
 	i := l.SpanAtP(at)
 	if i < 0 {
@@ -29,8 +29,8 @@ func (d *Reader) VirtualAt(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 	v := limit
 	err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), at, to, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
-		pl, verdict := l.Classify(b)
-		if verdict != epoch.Live {
+		pl, class := l.Classify(b)
+		if class != epoch.Live {
 			return nil
 		}
 		v = pl.V
@@ -71,9 +71,11 @@ func (d *Reader) PhysicalAt(ctx context.Context, c conns.Broker, l *epoch.Log, d
 	}
 }
 
-// findVisible searches the broker's offsets [lo, hi) of mirrored span i for the first visible record at or after the clients' offset v. at
-// is the broker's offset of that record, or -1. end is the end of the last visible batch that the search passed, or the offset at which the
-// reading began if it passed none.
+// findVisible searches for the first visible record at or after v, an offset that clients see. It reads the broker's offsets [lo, hi) of
+// the log's mirrored range i.
+//
+// at is the broker's offset of the record, or -1. end is the end of the last visible batch before the record. If the search has read no
+// such batch, end is the offset at which the reading began.
 func (d *Reader) findVisible(
 	ctx context.Context,
 	c conns.Broker,
@@ -89,8 +91,8 @@ func (d *Reader) findVisible(
 	at, end = -1, from
 	err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, hi, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
-		pl, verdict := l.Classify(b)
-		if verdict != epoch.Live || pl.Span != i {
+		pl, class := l.Classify(b)
+		if class != epoch.Live || pl.Span != i {
 			return nil
 		}
 		if err := SetVirtualCount(raw, &b); err != nil {
@@ -155,14 +157,14 @@ func (d *Reader) RoundDown(ctx context.Context, c conns.Broker, l *epoch.Log, ds
 	return r, ignoreFound(err)
 }
 
-// bisect does a binary search in the broker's offsets [lo, hi) of a mirrored span. It returns a broker's offset at or before the visible
-// batch that contains the clients' offset t.
+// bisect does a binary search for the visible batch that contains t, an offset that clients see. It searches the broker's offsets [lo, hi)
+// of a mirrored range of the log, and returns a broker's offset at or before that batch.
 func (d *Reader) bisect(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, lo, hi, t int64) (int64, error) {
 	for hi-lo > 1000 {
 		mid := lo + (hi-lo)/2
 		v, at := int64(-1), mid
 		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), mid, hi, func(raw protocol.Batch) error {
-			if pl, verdict := l.Classify(logread.Header(raw)); verdict == epoch.Live {
+			if pl, class := l.Classify(logread.Header(raw)); class == epoch.Live {
 				v, at = pl.V, pl.P
 				return errFound
 			}

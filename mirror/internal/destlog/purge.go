@@ -26,7 +26,7 @@ func (d *Reader) PurgeEnd(
 	ph Ends,
 ) (to int64, final bool, err error) {
 	l := &r.Log
-	i := l.SpanAtV(l.Start - 1) // the span that contains the last deleted record
+	i := l.SpanAtV(l.Start - 1) // the range of the log that contains the last deleted record
 	if i < 0 {
 		return 0, true, nil
 	}
@@ -45,7 +45,7 @@ func (d *Reader) PurgeEnd(
 	}
 	err = conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), from, ph.End, func(raw protocol.Batch) error {
 		b := logread.Header(raw)
-		if _, verdict := l.Classify(b); verdict != epoch.Live {
+		if _, class := l.Classify(b); class != epoch.Live {
 			return nil
 		}
 		if err := SetVirtualCount(raw, &b); err != nil {
@@ -86,7 +86,7 @@ func (d *Reader) retainedDiverged(
 		return 0, false, nil
 	}
 	spans := r.Log.Spans
-	i := r.Log.SpanAtV(r.Cut.From-1) + 1 // the first span after the truncation
+	i := r.Log.SpanAtV(r.Cut.From-1) + 1 // the first range of the log after the truncation
 	if i == len(spans) || spans[i].PStart <= ph.Start {
 		return 0, false, nil
 	}

@@ -65,7 +65,8 @@ func CheckReachable(rec *ledger.PartitionState, dst conns.Leader) error {
 // range that a [Reader] reads.
 type Ends struct {
 	Start, End int64 // End is the high watermark
-	Bound      int64 // Batches from Bound on have an uncertain outcome, or can't belong to the newest span.
+	// Batches from Bound on come from writes with an unknown outcome, or can't belong to the newest mirrored range of the log.
+	Bound int64
 }
 
 // NativeEnds returns the broker's log start offset and high watermark. Unlike [Reader.ReadEnds], it doesn't take the mirror's own writes
@@ -80,9 +81,9 @@ func (d *Reader) NativeEnds(ctx context.Context, c conns.Broker, dst conns.Leade
 	return ph, err
 }
 
-// ReadEnds requests the log's start and end from the destination's leader, and also the end of the leader epoch under which the newest span
-// was opened. Batches that were appended under a later epoch are hidden. So the caller must not trust the offsets that it remembers above
-// that epoch's end (F4a).
+// ReadEnds requests the log's start and end from the destination's leader. It also requests the end of the leader epoch under which the
+// newest range of the log began. Mirrored batches that were appended under a later epoch are hidden. So above that epoch's end, the caller
+// must not trust the offsets that it remembers (F4a).
 //
 // ReadEnds borrows a connection to the destination, so the caller must not hold one ([conns.Pool.With]).
 func (d *Reader) ReadEnds(ctx context.Context, dst conns.Leader, l *epoch.Log, m WriteHistory, cp *ledger.Checkpoint) (ph Ends, err error) {

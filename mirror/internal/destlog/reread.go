@@ -15,15 +15,19 @@ import (
 // Tail describes the end of a partition's copy after a write that the destination has acknowledged, in both the source's and the
 // destination's offsets. Mirroring resumes from this point.
 type Tail struct {
-	VEnd     int64 // the source offset after the last visible batch, or the start of the newest span if there is no such batch
-	ChainEnd int64 // ChainEnd is the offset from which the hole before the next batch of the same span is measured.
+	// VEnd is the source offset after the last visible batch. Without such a batch, it is the source offset at which the newest range of
+	// the log begins.
+	VEnd int64
+	// ChainEnd is the source offset from which the hole before the next batch is measured, if that batch continues the same range of the
+	// log.
+	ChainEnd int64
 	P        int64 // the broker's offset after the last visible batch
 	Position int64 // first source offset not yet mirrored
 	Epoch    int32 // the leader epoch of the last source batch that was fetched, even if it was skipped, or -1
 	Open     bool  // whether a source transaction is open at VEnd
 	OpenAt   bool  // whether a source transaction is open at Position
-	Gen      int16 // the generation (span number) of the last visible batch, or -1
-	Under    int16 // the generation of the newest span
+	Gen      int16 // the number (generation) of the mirrored range that contains the last visible batch, or -1
+	Under    int16 // the number (generation) of the newest range of the log
 	At       int64 // when the write was confirmed, in Unix ms
 }
 
@@ -32,10 +36,10 @@ type Tail struct {
 type WriteHistory struct {
 	Known  bool // whether the destination has confirmed Tail to this instance
 	Tail   Tail
-	Recent []Tail // a sample of earlier tails, oldest first
+	Recent []Tail // a sample of earlier values of Tail, oldest first
 	Unsure int64  // the broker's offset of the first write with an unknown outcome, or -1
-	// NoResponse reports that the write at Unsure merely got no response, and no error is known. If that write has landed, it is accepted,
-	// because repeating it would shift all later offsets at the brokers (H25).
+	// NoResponse reports that the write at Unsure merely got no response, and no error is known. If that write has landed, the mirror keeps
+	// it, because repeating it would shift all later offsets at the brokers (H25).
 	NoResponse bool
 	// UninspectedFrom, unless 0, is the offset of the first batch from another writer that has not been inspected yet. Reread must start at
 	// or before this offset.
@@ -69,8 +73,8 @@ func (d *Reader) Reread(
 	in := epoch.RecoverInput{
 		PStart: ph.Start, PEnd: ph.End, LeaderEpoch: dst.Epoch,
 		Unsure: ph.Bound < ph.End || m.Unsure >= 0, UnsureBase: ph.Bound,
-		// The last write of the instance that mirrored the partition before may still land. A clean handover would rule that out, but that
-		// case is not treated specially, because a takeover costs one ledger write anyway.
+		// If another instance has mirrored the partition before, its last write may still land. A clean handover rules that out, but gets
+		// no special case, because taking a partition over costs one ledger write anyway.
 		MayLand: !m.Known, Checkpoint: anchor,
 	}
 	if d.Compacted {
@@ -79,12 +83,12 @@ func (d *Reader) Reread(
 	return d.readTail(ctx, c, l, dst, in)
 }
 
-// findAnchor returns the newest known end of a visible batch below ph.Bound, or nil. The recovery reads forward from that point, and checks
-// that no batch is missing.
+// findAnchor returns the newest known end of a visible batch below ph.Bound, or nil. [Reader.Reread] reads forward from that point, and
+// checks that no batch is missing.
 //
-// findAnchor prefers a write that was acknowledged to this instance, and then the checkpoint in the ledger. If it has neither, it searches
-// backwards from the log's end. On a compacted topic, that search starts before the newest span, because the span's batches may never have
-// been inspected (H1).
+// findAnchor prefers a write that was acknowledged to this instance, and then the position that is stored in the ledger (cp). If it has
+// neither, it searches backwards from the log's end. On a compacted topic, that search starts before the newest mirrored range of the log,
+// because the range's batches may never have been inspected (H1).
 func (d *Reader) findAnchor(
 	ctx context.Context,
 	c conns.Broker,
@@ -99,7 +103,7 @@ func (d *Reader) findAnchor(
 	}
 	fits := func(at int64) bool { return at <= ph.Bound && at > ph.Start }
 	if m.Known {
-		// Even if retention has removed the last batch, the remembered tail still shows where the log ends, as a checkpoint does.
+		// Even if retention has removed the last batch, this instance's memory of its last write still shows where the log ends.
 		if t := m.Tail; t.Gen >= 0 && (fits(t.P) || t.P <= ph.Start) {
 			return &epoch.Checkpoint{
 				Gen:       t.Gen,
@@ -138,9 +142,9 @@ func (d *Reader) findAnchor(
 			Under:     cp.Under,
 		}, nil
 	}
-	// Neither this instance's memory nor the ledger says where the log ends. So the newest span may contain hidden batches that have never
-	// been inspected, and the log cleaner could keep these in place of visible records (H1). The search starts before that span, so that
-	// the recovery reads the whole span.
+	// Neither this instance's memory nor the ledger says where the log ends. So the newest mirrored range of the log may contain hidden
+	// batches that have never been inspected. The log cleaner could keep these in place of visible records (H1). The search starts before
+	// that range, so that the recovery reads all of it.
 	uninspected := d.Compacted && !m.Known && cp == nil
 	if o := l.Open(); uninspected && o != nil && o.Kind == epoch.Mirrored {
 		ph.Bound = min(ph.Bound, o.PStart)
@@ -231,7 +235,8 @@ func (d *Reader) searchBackwards(ctx context.Context, c conns.Broker, l *epoch.L
 	return found, nil
 }
 
-// TailBeforeOpenSpan returns the [Tail] at the last visible batch of log n. The newest span of n must still be empty.
+// TailBeforeOpenSpan returns the position after the last visible batch, according to the offset mapping n. The newest range (span) of n
+// must still be empty.
 func (d *Reader) TailBeforeOpenSpan(ctx context.Context, c conns.Broker, n *epoch.Log, dst conns.Leader, ph Ends) (Tail, error) {
 	o := n.Open()
 	t := Tail{VEnd: o.VStart, ChainEnd: o.VStart, P: min(o.PStart, ph.End), Gen: -1}
@@ -276,7 +281,7 @@ func (d *Reader) VisibleTail(ctx context.Context, rec *ledger.PartitionState, ds
 
 // AddSkippedOffsets advances got past the source offsets that this instance has skipped without writing a batch, such as those of
 // transaction markers. Consumers have already been moved that far. If the instance remembers no writes, the offsets come from cp, the
-// checkpoint in the ledger. cp may be nil, and rec is needed only with a checkpoint.
+// mirroring position that is stored in the ledger. cp may be nil, and rec is then not needed.
 func (m WriteHistory) AddSkippedOffsets(l *epoch.Log, ph Ends, rec *ledger.PartitionState, cp *ledger.Checkpoint, got *epoch.Recovered) {
 	t := m.Tail
 	switch {
@@ -285,9 +290,9 @@ func (m WriteHistory) AddSkippedOffsets(l *epoch.Log, ph Ends, rec *ledger.Parti
 		got.Skip(l, ph.Bound, epoch.Checkpoint{Gen: t.Gen, Under: t.Under, Position: t.Position, Open: t.OpenAt})
 	case cp == nil:
 	case endsAtCheckpoint(got, cp) && got.Position < cp.Position && cp.Stands(rec):
-		// The log ends with the same record as at the checkpoint, although the last batch may have been written again after a leader
-		// election (H31). The checkpoint's position lies further on. The offsets in between still hold no record, because the log has not
-		// been truncated since the checkpoint.
+		// The log ends with the same record as when cp was stored in the ledger. (The last batch may have been written again after a leader
+		// election, H31.) cp has skipped further source offsets. These offsets still hold no record, because the log has not been truncated
+		// since then.
 		got.Position = cp.Position
 		got.Open = cp.Open
 		got.LastEpoch = cp.LastEpoch
@@ -296,8 +301,8 @@ func (m WriteHistory) AddSkippedOffsets(l *epoch.Log, ph Ends, rec *ledger.Parti
 	}
 }
 
-// endsAtCheckpoint reports whether reading the log has found a visible batch, and the last such batch ends at the same source offset as the
-// checkpoint.
+// endsAtCheckpoint reports whether the last visible batch that was read from the log ends at the source offset that is stored in cp. It
+// returns false if no visible batch was read.
 func endsAtCheckpoint(got *epoch.Recovered, cp *ledger.Checkpoint) bool {
 	return got.Basis == epoch.BasisLog && got.VEnd == cp.V
 }

@@ -75,9 +75,9 @@ func (d *Reader) SpanningTxns(ctx context.Context, c conns.Broker, dst conns.Lea
 // MaxMarkers is the largest number of offsets that are read to check whether a range holds only transaction markers.
 const MaxMarkers = 10_000
 
-// OnlyMarkers reports whether the newest span holds only transaction markers between v, an offset that clients see, and the broker's offset
-// end. Aborting the transactions that a failover left out produces such markers. Truncating only markers is no reason to copy a compacted
-// topic again.
+// OnlyMarkers reports whether the newest range of the log holds only transaction markers from v to end. v is an offset that clients see,
+// and end is a broker's offset. Such markers arise when the transactions that a failover left out are aborted. If a truncation hides only
+// markers, a compacted topic need not be copied again.
 func (d *Reader) OnlyMarkers(ctx context.Context, c conns.Broker, dst conns.Leader, open *epoch.Span, v, end int64) (bool, error) {
 	if open == nil || open.Kind != epoch.Native || v < open.VStart {
 		return false, nil

@@ -65,7 +65,7 @@ type Sweeper struct {
 // got. All times are from the instance's own clock, because the clock of the drill's command may differ.
 type drillProgress struct {
 	note        *ledger.Note
-	firstSeen   time.Time // when this instance first read this version of note
+	firstSeen   time.Time // when this instance first read this version of the drill's ledger entry
 	nextRemoval time.Time // when the drill's topics are next to be removed
 	removed     bool      // the latest removal has succeeded
 }
@@ -76,7 +76,7 @@ func (s *Sweeper) Run(ctx context.Context) {
 		changed := s.View.Changed()
 		began := time.Now()
 		notes := ledger.DrillNote.All(s.View)
-		// Listing the drills iterates over all notes in the ledger, so the pause is longer if the ledger has many notes.
+		// Listing the drills iterates over all entries of the ledger, so the pause is longer if the ledger is large.
 		rest := min(max(scanEvery, 100*time.Since(began)), retryEvery)
 		s.scan(ctx, notes)
 		if !backoff.Sleep(ctx, rest) {
@@ -95,7 +95,7 @@ func (s *Sweeper) scan(ctx context.Context, notes []*ledger.Note) {
 	warnings := map[string][]string{}
 	for _, n := range notes {
 		d, err := ledger.DrillNote.Read(n)
-		if err != nil { // An unreadable note is left to the release of Lockstep that wrote it.
+		if err != nil { // An unreadable ledger entry is skipped, and left to the release of Lockstep that wrote it.
 			continue
 		}
 		w := s.drills[d.ID]
@@ -106,7 +106,7 @@ func (s *Sweeper) scan(ctx context.Context, notes []*ledger.Note) {
 		s.Mirrors.Follow(d)
 		var end ledger.DrillEnd
 		if ledger.DrillEndNote.Find(s.View, d.ID) != nil {
-			end, _ = ledger.DrillEndNote.Value(s.View, d.ID) // If the note is unreadable, it is written again.
+			end, _ = ledger.DrillEndNote.Value(s.View, d.ID) // If this ledger entry is unreadable, it is written again.
 			err = s.cleanUp(ctx, d, end, w)
 		} else if now, read := s.View.SyncedSince(w.firstSeen.Add(d.HeartbeatTimeout)); read && s.Mirrors.Owns(cleanupPartition) {
 			err = s.endAbandoned(ctx, now, d, w)
@@ -123,8 +123,8 @@ func (s *Sweeper) scan(ctx context.Context, notes []*ledger.Note) {
 	s.Mirrors.Warn(warnings)
 }
 
-// endAbandoned ends a drill whose command has died. The command counts as dead if it has written no newer note to the ledger. endAbandoned
-// looks the note up again, because the caller's list of notes may be outdated after a slow cleanup of another drill.
+// endAbandoned ends a drill whose command has died. The command counts as dead if it has not updated the drill's ledger entry. endAbandoned
+// looks the entry up again, because a slow cleanup of another drill may have made the caller's copy outdated.
 func (s *Sweeper) endAbandoned(ctx context.Context, now ledger.SyncedView, d *ledger.Drill, w *drillProgress) error {
 	if ledger.DrillNote.Find(now, d.ID) != w.note {
 		return nil
@@ -171,7 +171,8 @@ func (s *Sweeper) cleanUp(ctx context.Context, d *ledger.Drill, end ledger.Drill
 		return nil // The next scan deletes the remaining partition states.
 	}
 	if err == nil && w.removed && end.Removed {
-		// The drill's note is deleted before the note of its end. Otherwise the drill would appear to be running again.
+		// The drill's ledger entry is deleted before the entry that records the drill's end. In the opposite order, the drill would appear
+		// to be running again.
 		if err := s.Writer.PutNotes(ctx, ledger.DrillNote.Tombstone(d.ID)); err != nil {
 			return err
 		}
@@ -197,8 +198,9 @@ func (s *Sweeper) cleanUp(ctx context.Context, d *ledger.Drill, end ledger.Drill
 	return err
 }
 
-// deleteStates deletes from the ledger the states of the drill's partitions that this instance owns and no longer mirrors. It reports
-// whether the ledger had the state of any of the drill's partitions, whichever instance owns it.
+// deleteStates deletes the states of the drill's partitions from the ledger. It deletes a state only if this instance is responsible for
+// the partition, and has stopped mirroring it. found is true if the ledger had a state for any of the drill's partitions, including those
+// of other instances.
 func (s *Sweeper) deleteStates(ctx context.Context, d *ledger.Drill) (found bool, _ error) {
 	var all []*ledger.Partition
 	for _, topic := range d.StandIns() {

@@ -17,7 +17,7 @@ import (
 const (
 	working active.Reason = 1 << iota // the partition's goroutine is running
 	copying                           // the partition's pipeline is running, and is not idle
-	pending                           // see updatePending
+	pending                           // the partition waits for a timer or a poll; see updatePending
 )
 
 // updatePending keeps a partition active while the partition waits for a timer or a poll, because no event would wake it. The caller holds
@@ -61,7 +61,7 @@ func (e *Engine) Changed(c *active.Cursor) (parts []*Partition, lost bool) { ret
 // Working returns how many partitions have a goroutine now.
 func (e *Engine) Working() int { return e.runner.Busy() }
 
-// ChangeCursor returns a cursor for the current moment. With this cursor, [Engine.Changed] reports only later changes.
+// ChangeCursor returns a cursor with which [Engine.Changed] reports only the changes that happen after this call.
 func (e *Engine) ChangeCursor() active.Cursor { return e.active.Now() }
 
 // RosterVersion returns a value that changes whenever a partition is added or removed.
@@ -72,9 +72,11 @@ func (e *Engine) wakeOverdue() {
 	e.workers.ActivateUnconfirmed(time.Now().Add(-e.Tuning.FetchWaitMax - responseGrace))
 }
 
-// InactiveFetchTimes returns two times for the inactive partitions. safe is when the oldest of their latest Fetch requests was sent, so all
-// their copies were caught up at that time. heard is when the newest response arrived. Both times apply to each running partition that a
-// later call of [Engine.Changed] doesn't return.
+// InactiveFetchTimes returns two times that describe the fetches of the inactive partitions. The copies of all these partitions were caught
+// up at the time safe, which is the earliest time at which any of them sent its last Fetch request. heard is when the newest response
+// arrived.
+//
+// Both times apply to each running partition that a later call of [Engine.Changed] doesn't return.
 func (e *Engine) InactiveFetchTimes() (safe, heard time.Time) {
 	e.wakeOverdue()
 	return e.workers.IdleConfirmedAt()
@@ -92,7 +94,7 @@ type MissedWakeUp struct {
 // only [MissedWakeUp.WakeIfStillInactive] can confirm that a wake-up was missed.
 func (e *Engine) Audit() (found []MissedWakeUp) {
 	for _, p := range e.All() {
-		if since, quiet := p.activity.Idle(); quiet {
+		if since, inactive := p.activity.Idle(); inactive {
 			if what := p.audit(since); what != "" {
 				found = append(found, MissedWakeUp{p, what, since})
 			}
@@ -109,7 +111,7 @@ func (m MissedWakeUp) WakeIfStillInactive() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.pipe.Snapshot()
-	if since, quiet := m.activity.Idle(); !quiet || since != m.since {
+	if since, inactive := m.activity.Idle(); !inactive || since != m.since {
 		return false
 	}
 	m.pipe.Activate()
@@ -137,8 +139,8 @@ func (p *Partition) audit(since active.Cursor) string {
 	defer p.eng.mu.Unlock()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch _, quiet := p.activity.Idle(); {
-	case !quiet:
+	switch _, inactive := p.activity.Idle(); {
+	case !inactive:
 		return "" // The partition has become active meanwhile, so it will do its work anyway.
 	case p.rec == nil || is[closed](p.state):
 		return "" // The partition has not read its state from the ledger yet, or this instance has given the partition up.
@@ -156,7 +158,8 @@ func (p *Partition) audit(since active.Cursor) string {
 	case was.since == since && was != p.lastAudit:
 		return "its bounds for groups have changed"
 	case p.dueJob() != nil && !p.takeoverDue(), p.isPending():
-		// A takeover that becomes due causes no wake-up, so it doesn't count. FollowJournal polls for it.
+		// The need to announce a takeover in the zero-loss journal never wakes a partition, so it is not a missed wake-up. FollowJournal
+		// polls for that need.
 		return fmt.Sprintf("it has a job as %T", p.state)
 	case src.Known && src != p.src && !src.OlderThan(p.src), dst.Known && dst != p.dst && !dst.OlderThan(p.dst):
 		return "it has another leader"

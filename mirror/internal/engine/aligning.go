@@ -43,7 +43,7 @@ func (p *aligning) step(ctx context.Context) error {
 	if p.al == nil {
 		p.al = &epoch.Alignment{Compacted: p.compacted, Away: -1, AwaySource: -1, KeepTombs: p.tombstoneRetention.Milliseconds()}
 	}
-	al, early := p.al, p.prefetched
+	al, prefetched := p.al, p.prefetched
 	p.prefetched = nil // prefetched offsets are valid for one step only
 	p.mu.Unlock()
 
@@ -95,7 +95,7 @@ func (p *aligning) step(ctx context.Context) error {
 			// topic was created again, and the old records now exist only on the destination.
 			return fault.NewPermanent(fault.Recreated, "the source topic was deleted and created again: %s", topics.DeletedTopicAdvice(p.topic))
 		}
-		return p.truncateLog(ctx, al, step, src, dst, early)
+		return p.truncateLog(ctx, al, step, src, dst, prefetched)
 	case epoch.AlignEndTxns:
 		al.Local = nil
 		return p.endLocalTxns(ctx)
@@ -139,34 +139,35 @@ func (s *prefetchedOffsets) startFrom(src conns.Leader) (int64, error) {
 // The offset is kept only if the source's ledger has no entry for the partition. Otherwise a Lockstep instance at the source could have
 // replaced the log between the two reads (H7).
 func (p *aligning) readSourceState(ctx context.Context, al *epoch.Alignment, src conns.Leader) {
-	early := &prefetchedOffsets{from: src, err: errNotPrefetched}
-	var asking sync.WaitGroup
+	prefetched := &prefetchedOffsets{from: src, err: errNotPrefetched}
+	var requests sync.WaitGroup
 	if src.Broker >= 0 {
-		asking.Go(func() {
-			early.start, early.err = p.sourceOffset(ctx, src, conns.Earliest)
+		requests.Go(func() {
+			prefetched.start, prefetched.err = p.sourceOffset(ctx, src, conns.Earliest)
 		})
 	}
 	if src.Broker >= 0 && src.Epoch == 0 && al.Book.Log.Open() == nil {
-		asking.Go(func() {
+		requests.Go(func() {
 			if end, err := p.sourceOffset(ctx, src, conns.Latest); err == nil {
-				early.end = end
+				prefetched.end = end
 			}
 		})
 	}
 	r := p.eng.SourceLedger(ctx, p.topic, p.partition)
-	asking.Wait()
+	requests.Wait()
 	al.Record = &r
 	if r.Reading != epoch.Absent {
 		return
 	}
 	p.mu.Lock()
-	p.prefetched = early
+	p.prefetched = prefetched
 	p.mu.Unlock()
 }
 
 // measureDowntime stores in al for how long this log has not been mirrored from the source, because the log may have missed tombstones
-// meanwhile (M26). It uses two times: when the local checkpoint says that the copy was last caught up, and when the source ended its own
-// mirroring from this cluster.
+// meanwhile (M26). It measures from two moments:
+//   - when this copy was last caught up, according to its checkpoint in the ledger
+//   - when the source ended its own mirroring from this cluster
 func (p *aligning) measureDowntime(al *epoch.Alignment, rec *ledger.PartitionState) {
 	if cp := p.usableCheckpoint(rec); cp != nil && !cp.CaughtUp.IsZero() {
 		al.Away = max(time.Since(cp.CaughtUp).Milliseconds(), 0)
@@ -272,12 +273,12 @@ func (p *aligning) truncateLog(
 	al *epoch.Alignment,
 	step epoch.AlignStep,
 	src, dst conns.Leader,
-	early *prefetchedOffsets,
+	prefetched *prefetchedOffsets,
 ) error {
 	if src.Broker < 0 {
 		return errors.New("the source partition has no leader")
 	}
-	start, err := early.startFrom(src)
+	start, err := prefetched.startFrom(src)
 	if err != nil {
 		start, err = p.sourceOffset(ctx, src, conns.Earliest)
 	}
@@ -362,8 +363,8 @@ func (p *aligning) truncateLog(
 		t.VEnd = o.VStart
 	}
 	// While a source partition has its first leader, all of its records have leader epoch 0. Storing that epoch now spares the first batch
-	// a separate ledger write. early.end is set only if the source's leader epoch is 0.
-	firstLeaderHasRecords := early != nil && early.from == src && early.end > 0
+	// a separate ledger write. prefetched.end is set only if the source's leader epoch is 0.
+	firstLeaderHasRecords := prefetched != nil && prefetched.from == src && prefetched.end > 0
 	if untouched && start == 0 && firstLeaderHasRecords {
 		b.Log = b.Log.WithEpoch(src.Epoch, start)
 	}
@@ -398,19 +399,20 @@ func (p *aligning) truncateLog(
 	}
 
 	p.met.countGeneration(why)
-	said := []any{
+	logAttrs := []any{
 		"with", al.Cluster, "pair", step.Pair, "pair_of", step.Holder, "v", o.VStart, "p", o.PStart, "gen", o.Gen,
 		"end", al.Local.VEnd, "live", step.Live, "anew", anew, "beside", step.Shadow,
 	}
 	if step.Why != "" {
-		said = append(said, "why", step.Why)
+		logAttrs = append(logAttrs, "why", step.Why)
 	}
-	p.slog.Info("aligned", said...)
+	p.slog.Info("aligned", logAttrs...)
 
 	err = p.put(ctx, func(r *ledger.PartitionState) {
 		epochstate.SetBook(r, b)
 		r.TopicID = dst.ID
-		r.Plain = r.Plain && step.Shadow // on a compacted topic, the alignment has checked for hidden records
+		// Plain marks a log that may have unchecked hidden records. The alignment has done that check for a compacted topic.
+		r.Plain = r.Plain && step.Shadow
 		r.SourceCluster = al.Cluster
 		r.SourceTopicID = src.ID
 		r.SourceLineage = b.Source.Lineage
@@ -427,7 +429,8 @@ func (p *aligning) truncateLog(
 	if err != nil {
 		return err
 	}
-	if step.Live && truncation.End > truncation.Same { // The source also has the records below Same, and they will be mirrored again.
+	if step.Live && truncation.End > truncation.Same {
+		// The source also has the records below the offset Same. They will be mirrored again, and need no warning.
 		p.slog.Warn("records here that the source does not have are hidden: lockstep diverged lists and exports them",
 			"from", truncation.From, "end", truncation.End)
 	}

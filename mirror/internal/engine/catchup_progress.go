@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/status/exposure"
 )
 
-// sourceProbe holds what separate requests, outside a partition's own fetches, have found out about the source partition: its high
-// watermark, and whether a failover that waits for the copy to catch up may go ahead. Partition.mu guards it.
+// sourceProbe holds what Lockstep has found out about a source partition by requests other than the mirror's fetches. It has the
+// partition's high watermark, and the decision whether a failover that waits for the copy to catch up may go ahead. Partition.mu guards it.
 type sourceProbe struct {
 	high   probedEnd
 	permit failover.Permit
@@ -94,7 +94,7 @@ func (p *Partition) commandMustWait(cmd *ledger.Command) bool {
 		return false // The partition belongs to another mirror, so this engine copies nothing for it.
 	case r.Desired == epoch.StateStopped, r.State == epoch.StateStopped, r.State == epoch.StateStopping:
 		return false // An earlier command has failed the partition over, or is doing so now.
-	case r.State == epoch.StateLogAlignment && p.eng.store.Clients(r.Mirror).RoleForSeq(cmd.By.Mark).HasClients():
+	case r.State == epoch.StateLogAlignment && p.eng.store.ClientLocation(r.Mirror).RoleForSeq(cmd.By.Mark).HasClients():
 		// A switch has already moved the clients to this cluster, and mirroring of the partition has not begun. The failover doesn't wait,
 		// because these clients would otherwise have to wait for the copy if the source came back.
 		return false
@@ -108,7 +108,8 @@ func (p *Partition) commandMustWait(cmd *ledger.Command) bool {
 	return p.probe.permit.Seq != cmd.Seq || !p.probe.permit.Released
 }
 
-// addSourceToReport adds what is known about the source to left, the report of a failover that ends the copy at left.Offset. It locks mu.
+// addSourceToReport adds the source's end offset, and the time at which the copy was last caught up, to a failover's report. The report is
+// left, and the copy ends at left.Offset. addSourceToReport locks mu.
 func (p *Partition) addSourceToReport(left *ledger.Left) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,7 +186,8 @@ func (p *Partition) CatchUpProgress(refused string) catchup.Observation {
 	switch {
 	case s.FetchedEnd > s.Tail.Position:
 		x.Appended = time.Now() // the records that wait behind an open transaction may be new
-	case s.HighMoved.Before(x.Appended): // Since the source's end last moved, the mirror has only copied older records.
+	case s.HighMoved.Before(x.Appended):
+		// The mirror has only copied a backlog since the source's end last moved, so the source's last append is no later than that move.
 		x.Appended = s.HighMoved
 	}
 	if err := s.TxnBuffer.SpoolErr; err != nil {
@@ -217,8 +219,8 @@ func (p *Partition) SetPermit(v failover.Permit) {
 	p.task.Wake()
 }
 
-// Producers returns the partition's state in the ledger, the table of the source's producers, and the offset after the last batch that the
-// table has seen.
+// Producers returns the partition's state in the ledger, the table of the source's producers, and the offset after the last batch that was
+// added to the table.
 func (p *Partition) Producers() (rec *ledger.PartitionState, t *producers.Table, next int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -226,7 +228,7 @@ func (p *Partition) Producers() (rec *ledger.PartitionState, t *producers.Table,
 }
 
 // SuspendRateLimit exempts the partition from the mirror's limit in bytes per second, for a few seconds.
-func (p *Partition) SuspendRateLimit() { p.pipe.Hurry() }
+func (p *Partition) SuspendRateLimit() { p.pipe.SuspendRateLimit() }
 
 // SourceEnd returns the source's last known end offset, or -1. current reports whether the offset is up to date.
 func (p *Partition) SourceEnd() (end int64, current bool) {

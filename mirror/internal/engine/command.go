@@ -72,8 +72,8 @@ func (p *Partition) readyCommand() *ledger.Command {
 	return nil
 }
 
-// pendingCommand returns the newest command from an operator or a switch, or nil if that command has been applied already. The caller holds
-// mu.
+// pendingCommand returns the newest command from an operator or a switch. It returns nil if there is no command, or if the command has been
+// applied already. The caller holds mu.
 func (p *Partition) pendingCommand() *ledger.Command {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	switch {
@@ -96,7 +96,7 @@ func (p *Partition) hasPreparedFailover() bool {
 // isLostSourceSwitch reports whether a command comes from `switch --lost`. switchSeq is the switch sequence number in the command, which is
 // 0 for an operator's own command. The caller holds mu.
 func (p *Partition) isLostSourceSwitch(switchSeq int64) bool {
-	return p.eng.store.Clients(p.rec.Mirror).RoleForSeq(switchSeq).SourceLost()
+	return p.eng.store.ClientLocation(p.rec.Mirror).RoleForSeq(switchSeq).SourceLost()
 }
 
 // transitionDue reports whether the partition must change its state now to reach the desired state. The caller holds mu.
@@ -121,7 +121,9 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	if p.transitionFrom == "" {
 		p.transitionFrom = p.rec.State
 	}
-	was := p.transitionFrom // was matches p.state. p.rec has a later state if an earlier write that seemed to fail was stored after all.
+	// was is the ledger state that corresponds to p.state. p.rec can have a later state, if a ledger write that seemed to fail was stored
+	// after all.
+	was := p.transitionFrom
 	p.reload()
 	p.permitDueFailover()
 	cmd := p.readyCommand()
@@ -129,7 +131,7 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 		p.mu.Unlock()
 		return nil
 	}
-	leaves := p.beginsFailback(cmd)
+	failsBack := p.beginsFailback(cmd)
 	due := p.electionCheckDue()
 	// `switch --lost` fails a partition over again, even if the partition is still STOPPED from an earlier failover. That happens when the
 	// source is lost before the partition has failed back. A log that has never had records for clients (Open returns nil) needs no second
@@ -140,9 +142,11 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	p.mu.Unlock()
 
 	refused := ""
-	if leaves {
+	if failsBack {
 		if due {
-			return st.checkAfterElection(ctx) // Clients may be waiting for this check, so a failback that has to wait must not delay the check.
+			// Clients may be waiting for the check after a leader election. It runs first, so that a failback that has to wait doesn't
+			// delay it.
+			return st.checkAfterElection(ctx)
 		}
 		var err error
 		refused, err = st.checkFailback(ctx, cmd != nil && cmd.DiscardLocal)
@@ -151,15 +155,15 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 		}
 	}
 
-	took := true
+	fits := true
 	err := p.put(ctx, func(r *ledger.PartitionState) {
 		if refused != "" {
 			refuseFailback(r, cmd, refused)
 			return
 		}
 		if cmd != nil {
-			took = commandFits(r.State, cmd.Desired)
-			ackCommand(r, cmd, took)
+			fits = commandFits(r.State, cmd.Desired)
+			ackCommand(r, cmd, fits)
 		}
 		if again && r.State == epoch.StateStopped {
 			// The source was lost before this partition had failed back. STOPPED can't lead directly to STOPPING, so the partition goes
@@ -194,7 +198,7 @@ func (p *Partition) applyCommand(ctx context.Context) error {
 	switch {
 	case refused != "":
 		p.slog.Warn("failback refused: the topic stays STOPPED", "err", refused)
-	case !took:
+	case !fits:
 		p.slog.Warn("command skipped: it does not fit the state", "state", was, "command", cmd.Desired, "by", cmd.By)
 	case now != was:
 		p.slog.Info("state", "from", was, "to", now, "desired", p.rec.Desired)

@@ -30,8 +30,8 @@ type Cleaner interface {
 	Was(ctx context.Context, topic string) (map[string]string, error)
 	// Hold suspends compaction. It succeeds only if every broker has the new configs.
 	Hold(ctx context.Context, topic string) error
-	// Release restores the configs in was. While another partition of the topic still needs compaction to be suspended, Release does
-	// nothing and returns false.
+	// Release restores the topic's original configs, which are given in was. While another partition of the topic still needs compaction to
+	// be suspended, Release does nothing and returns false.
 	Release(ctx context.Context, topic string, partition int32, was map[string]string) (bool, error)
 }
 

@@ -23,15 +23,15 @@ import (
 // replacement log like any other log. This file begins a rebuild, keeps the old log readable, and finally moves the clients to the
 // replacement log.
 
-// compactionState holds the fields of a [Partition] that only compacted topics need. They serve to keep the log cleaner from deleting
-// visible records in favour of hidden ones, and to detect missed tombstones.
+// compactionState holds the fields of a [Partition] that only compacted topics need. The partition uses them to detect missed tombstones,
+// and to keep the log cleaner from deleting visible records in favour of hidden ones.
 type compactionState struct {
 	// lastCaughtUp is when the copy had last caught up with the source. Each recovery sets it, from the pipeline or from the checkpoint in
 	// the ledger.
 	lastCaughtUp time.Time
-	// uncopiedEnd is the source offset after the last hidden batch whose records the mirror has yet to write again as visible records (H1).
-	// Until mirroring reaches this offset, no checkpoint is written, and a failover must copy the log locally. If a later leader epoch
-	// begins below this offset, the source has lost these records, and they will never be written again.
+	// uncopiedEnd is the source offset at which the hidden batches end whose records must be mirrored again as visible records (H1). Until
+	// mirroring reaches this offset, no checkpoint is written to the ledger, and a failover must append the visible records again. If a
+	// later leader epoch begins below this offset, the source has lost the hidden batches' records, so they will never be mirrored again.
 	uncopiedEnd int64
 	suspendedAt time.Time      // when the log cleaner was last confirmed to be suspended
 	lastRebuild groups.Rebuild // the last rebuild that has finished
@@ -57,8 +57,8 @@ func (r *rebuildRequest) merge(o *rebuildRequest) *rebuildRequest {
 	return &rebuildRequest{keep: true, from: min(r.from, o.from)}
 }
 
-// beginRebuild adds a new replacement log to b, the log state that the recovery is about to write to the ledger. If b already has a
-// replacement log, the earlier one is discarded.
+// beginRebuild begins to copy a compacted partition again, by adding an empty replacement log to b. b is the description of the log that
+// the recovery is about to write to the ledger. If b already has a replacement log, that log is discarded.
 func (p *recovering) beginRebuild(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -187,7 +187,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	p.mu.Lock()
 	rec := p.rec
 	src := p.src
-	shown := p.syncState().VisibleTail
+	visibleTail := p.syncState().VisibleTail
 	due := p.pipe.Needs().ReplaceLog
 	p.mu.Unlock()
 	if !due { // the destination's leader has changed meanwhile
@@ -198,7 +198,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	end := b.Log.Open().VStart
 	start := max(b.Log.Start, b.Log.Spans[0].VStart)
 	x := &epoch.Truncation{
-		Chain: b.Log.Chain.AdvanceStart(b.Log.Start), Position: end, VEnd: shown.VEnd, RereadEnd: end, Start: start,
+		Chain: b.Log.Chain.AdvanceStart(b.Log.Start), Position: end, VEnd: visibleTail.VEnd, RereadEnd: end, Start: start,
 		Support: p.eng.FollowsUnclean(p.topic), Compacted: true,
 	}
 	x.Ask()
@@ -208,7 +208,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 		return err
 	})
 	if err == nil {
-		err = p.checkTruncation(step, start, shown.VEnd)
+		err = p.checkTruncation(step, start, visibleTail.VEnd)
 	}
 	if err != nil {
 		return err
@@ -263,7 +263,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 	defer p.mu.Unlock()
 	// If the pipeline has already halted, a recovery follows. The recovery reads the log's end again, and finds the state ULE_RECOVERY in
 	// the ledger.
-	awaits := hidesVisible && p.pipe.Halt()
+	needsULERecovery := hidesVisible && p.pipe.Halt()
 	tail := p.pipe.Snapshot().Tail
 	p.slog.Info("the compacted topic is rebuilt, and clients read the new copy",
 		"v", tail.VEnd, "was", end, "cut", t, "gen", b.Log.Open().Gen)
@@ -274,7 +274,7 @@ func (p *running) finishRebuild(ctx context.Context) error {
 		done.TruncatedAt = &tail.Position
 	}
 	p.pipe.Advance(done)
-	if awaits {
+	if needsULERecovery {
 		p.become(&uleRecovery{afterTruncation{p.Partition, &resumePoint{dst: p.dst, t: tail}}})
 	}
 	p.task.Wake()
@@ -318,11 +318,12 @@ func (p *recovering) rebuildIfNewlyCompacted(r *recoveryRequest, rec *ledger.Par
 	}
 }
 
-// findInheritedHidden searches the log for hidden batches that the partition's former owners have left, and adds them to r.
+// findInheritedHidden searches the log for hidden batches that were left by instances that mirrored the partition earlier. It adds the
+// batches to r.
 //
-// The search normally starts at the checkpoint, because an owner writes a checkpoint only when all earlier hidden batches have visible
-// copies. That rule doesn't apply during a rebuild. The search then starts at the first batch of the rebuild, because the rebuild itself is
-// the copy of all earlier batches.
+// The search normally starts at the checkpoint in the ledger. An instance writes a checkpoint only when all earlier hidden batches have
+// visible copies. That rule doesn't apply while a compacted log is being rebuilt. The search then starts at the first batch of the rebuild,
+// because the rebuild itself is the copy of all earlier batches.
 func (p *recovering) findInheritedHidden(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -362,9 +363,9 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 			}
 			d := rebuildForHidden(chain, b, s.From, s.V)
 			needed = needed.merge(d)
-			// A hidden batch that needs no rebuild (d is nil) may contain source records that the partition's former owner has written.
-			// Such a batch is harmless only after this instance has written the same records again. uncopiedEnd remembers the source offset
-			// at which these records end.
+			// A hidden batch that needs no rebuild (d is nil) may contain source records from an instance that mirrored the partition
+			// earlier. Such a batch is harmless only after this instance has written the same records again. uncopiedEnd remembers the
+			// source offset at which these records end.
 			mirrored := b.Stamped && !b.Control && b.Flags&epoch.FlagHidden == 0
 			if d == nil && b.P >= s.From && mirrored {
 				uncopiedEnd = max(uncopiedEnd, b.V+max(b.Count, b.VCount, 1))
@@ -382,7 +383,8 @@ func (p *running) inspectForeignBatches(ctx context.Context) error {
 		if needed == nil {
 			p.pipe.Advance(pipeline.Done{Inspected: s})
 		} else {
-			// The range stays marked as suspect until the rebuild is in the ledger, so that a failover before then finds the range too.
+			// The range stays marked as uninspected until the rebuild is stored in the ledger. A failover that begins before then must find
+			// the range too.
 			p.slog.Warn("another writer appended to this compacted topic, and compaction would keep its records instead of mirrored ones",
 				"from", s.From, "to", s.To)
 			p.requestRecovery(recoveryRequest{why: "dead_behind", force: true, rebuild: needed})

@@ -43,34 +43,34 @@ func (p *Partition) findLastVisible(
 	return got.Recovered, got.Anchor, nil
 }
 
-// rewriteStranded writes batches again that the destination has acknowledged under an unexpected leader epoch, because such batches are
-// hidden from clients (H31). It returns nil if there is no such batch. During a rebuild it does nothing, because the old log still has the
-// records.
+// rewriteStranded appends a second copy of the batches that the destination has acknowledged under an unexpected leader epoch, because such
+// batches are hidden from clients (H31). It returns nil if there is no such batch. It does nothing while a compacted log is being rebuilt,
+// because the old log still has the records.
 func (p *Partition) rewriteStranded(ctx context.Context, k *epochrewrite.Rewriter, rec *ledger.PartitionState, r epochrewrite.LogState) (*epochrewrite.Result, error) {
 	if rec.Shadow != nil {
 		return nil, nil
 	}
-	kept, err := k.Rewrite(ctx, epochrewrite.Deps{
+	rewritten, err := k.Rewrite(ctx, epochrewrite.Deps{
 		Dest: p.dest, Logger: p.slog, MayMerge: p.pipe.Merges(), Timeout: p.eng.Tuning.ProduceTimeout,
 		Reserve: func(ctx context.Context, gen int16) error {
 			return p.put(ctx, func(r *ledger.PartitionState) { r.Log.LastGen = gen })
 		},
 	}, r)
-	if kept != nil {
+	if rewritten != nil {
 		p.shared.Forget(max(r.Recovered.LivePEnd, 0))
 	}
-	return kept, err
+	return rewritten, err
 }
 
 // ownWrites returns what this instance knows about its own writes to the destination's log. The caller holds mu.
 func (p *Partition) ownWrites() destlog.WriteHistory {
-	m := p.pipe.Written()
+	m := p.pipe.WriteHistory()
 	m.Known = p.tailKnown
 	return m
 }
 
-// reopenNativeSpan opens a new span, a range of the log, for clients' writes. It is called when the destination has lost the beginning of
-// the current span.
+// reopenNativeSpan stores in the ledger a new offset at which clients' writes begin. It is called when the destination has lost records, so
+// that its log no longer reaches the offset that the ledger had.
 func (p *Partition) reopenNativeSpan(ctx context.Context, rec *ledger.PartitionState, dst conns.Leader, r epoch.Repair) error {
 	l := &rec.Log
 	var vEnd int64

@@ -38,8 +38,8 @@ const (
 	topicCheckTTL = time.Minute
 )
 
-// FillOptions holds the clients and settings that an engine needs for fills, which advance a new partition to the source's offsets by
-// writing and deleting empty records. The engine also uses the options to store in the ledger where an empty log starts.
+// FillOptions holds the Kafka clients and the settings that an engine needs for fills. A fill advances a new partition to the source's
+// offsets, by writing and deleting empty records. The engine also uses the options to store in the ledger where an empty log starts.
 type FillOptions struct {
 	View   *ledger.View
 	Writer *ledger.Writer
@@ -50,7 +50,8 @@ type FillOptions struct {
 	// the topic already has holes, or matches RoomFor.
 	Room    int64
 	RoomFor *topicrules.TopicFilter // may be nil
-	// MayRecopy allows the engine to copy a log again when the log gets its first holes and has no room for them (detach_recopy.go).
+	// MayRecopy allows the engine to empty a copy and mirror it again. That is needed when the source's log gets its first holes, and the
+	// fill has left no spare offsets for them (detach_recopy.go).
 	MayRecopy bool
 }
 
@@ -86,7 +87,7 @@ func newFillScheduler(o *FillOptions) *fillScheduler {
 // topicCheck is the cached result of the check that precedes a topic's first fill, shared by the topic's partitions. For a compacted topic,
 // the check is whether the destination allows a fill. For any other topic, the check is whether the source's log has holes.
 type topicCheck struct {
-	turn  ctxsync.Lock
+	lock  ctxsync.Lock
 	at    time.Time
 	found bool
 }
@@ -98,7 +99,7 @@ type fillState struct {
 	start    int64
 	storedAt time.Time
 	slot     fillSlot
-	// discard is the end offset of the old log that this round of the fill replaces.
+	// discard is the end offset of the old log, if the fill replaces an old log. The fill may delete the records below this offset.
 	discard int64
 	round   int16
 	// lastSuccess is when a step last ended without an error, in Unix nanoseconds. Other goroutines read it.
@@ -168,10 +169,10 @@ func (f *fillScheduler) noteOf(p *Partition) *ledger.Fill {
 func (f *fillScheduler) checkTopic(ctx context.Context, p *Partition, query func() (bool, error)) (bool, error) {
 	shared, _ := f.checks.LoadOrStore(topicCheckKey{p.topic, p.compacted}, &topicCheck{})
 	check := shared.(*topicCheck)
-	if err := check.turn.Acquire(ctx); err != nil {
+	if err := check.lock.Acquire(ctx); err != nil {
 		return false, err
 	}
-	defer check.turn.Release()
+	defer check.lock.Release()
 	if time.Since(check.at) > topicCheckTTL {
 		found, err := query()
 		if err != nil {
@@ -238,7 +239,8 @@ func (f *fillScheduler) plan(ctx context.Context, p *Partition, start int64) (no
 	}
 	if p.filling.first == nil || p.filling.start != start {
 		first, err := fill.FirstBatchAt(ctx, f.Source, p.topic, p.partition, start)
-		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) { // the mirror's own fetch will get this error too
+		if err != nil && !errors.Is(err, kerr.OffsetOutOfRange) {
+			// OFFSET_OUT_OF_RANGE is ignored, because the mirror's own fetch will get that error too.
 			return note, fmt.Errorf("read the source's first batch: %w", err)
 		}
 		p.filling.first = &first
@@ -287,19 +289,19 @@ func (f *fillScheduler) advance(ctx context.Context, p *Partition, id ledger.ID,
 			p.filling.lastSuccess.Store(time.Now().UnixNano())
 		}
 	}()
-	own := f.limits[priority.Of(ctx)]
-	slots := own.short
+	limits := f.limits[priority.Of(ctx)]
+	slots := limits.short
 	if note.Target-end >= fill.LongFillOffsets {
-		slots = own.long
+		slots = limits.long
 	}
 	if !p.filling.slot.acquire(ctx, slots) {
 		return end, false, ctx.Err()
 	}
 	defer func() { p.filling.slot.endStep(!done && err == nil) }() // a partition that fails must not block the others
-	if !tryAcquire(ctx, own.steps) {
+	if !tryAcquire(ctx, limits.steps) {
 		return end, false, ctx.Err()
 	}
-	defer func() { <-own.steps }()
+	defer func() { <-limits.steps }()
 	log := fill.Partition{
 		Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition, Round: p.filling.round, DiscardBelow: p.filling.discard,
 		NoTimestamp: p.filling.first.NoTimestamp, RollSegment: !p.filling.first.Definite,
@@ -331,7 +333,7 @@ func (s *fillState) noteDue(stored *ledger.Fill, note ledger.Fill) bool {
 // onlyFiller deletes the empty records that an interrupted fill has left in a log that was never mirrored. It returns the log's end offset.
 // ok is false if the log has had no fill, or contains other records.
 func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.PartitionState) (end int64, ok bool, err error) {
-	f := p.eng.filler
+	f := p.eng.fills
 	if rec.Log.Open() != nil || f.noteOf(p) == nil {
 		return 0, false, nil
 	}
@@ -344,7 +346,7 @@ func (p *Partition) onlyFiller(ctx context.Context, rec *ledger.PartitionState) 
 
 // fillNewLog performs one step of a new log's fill. It reports whether mirroring can now begin at the source offset start.
 func (p *aligning) fillNewLog(ctx context.Context, al *epoch.Alignment, start int64, id ledger.ID) (done bool, err error) {
-	f := p.eng.filler
+	f := p.eng.fills
 	if al.Book.Log.Open() != nil || !f.appliesTo(p.topic) {
 		return true, nil
 	}
@@ -372,7 +374,7 @@ func (p *aligning) fillNewLog(ctx context.Context, al *epoch.Alignment, start in
 // A log with diverged records that a failback has truncated is not filled, so that these records can still be exported. The broker's
 // offsets then differ from the source's.
 func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionState, start int64) (done bool, err error) {
-	f := p.eng.filler
+	f := p.eng.fills
 	switch {
 	case !f.appliesTo(p.topic) || f.noteOf(p.Partition) == nil:
 		return true, nil // The topic is not filled, or this log never was. Mirroring can resume at once.
@@ -391,8 +393,8 @@ func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionSt
 		return false, err
 	}
 	if round := max(rec.Log.LastGen, 1); p.filling.round != round {
-		// This ledger write succeeds only if this instance still owns the partition. Success therefore proves that no later owner has
-		// mirrored any record below end.
+		// This ledger write succeeds only if the partition is still assigned to this instance. Success therefore proves that no instance
+		// has taken the partition over and mirrored records below end.
 		if err := p.put(ctx, func(*ledger.PartitionState) {}); err != nil {
 			return false, err
 		}
@@ -402,7 +404,7 @@ func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionSt
 	}
 	_, done, err = f.advance(ctx, p.Partition, rec.TopicID, start, end)
 	if errors.Is(err, fill.ErrForeign) {
-		p.filling.round = 0 // a delayed write for the old log has arrived, or the partition has a new owner
+		p.filling.round = 0 // A delayed write for the old log has arrived, or another instance has taken the partition over.
 	}
 	return done, err
 }
@@ -414,7 +416,7 @@ func (p *recovering) fillEmptiedLog(ctx context.Context, rec *ledger.PartitionSt
 // librdkafka treats the refusal as fatal. A failover tries the write only once, and goes on even if the write fails.
 func (p *stopping) primeEmptyLog(ctx context.Context, st *epoch.Stop, rec *ledger.PartitionState) bool {
 	switch {
-	case p.eng.filler == nil || p.primed:
+	case p.eng.fills == nil || p.primed:
 		return false // This engine can't write empty records, or this failover has tried already.
 	case p.compacted:
 		return false // Brokers may refuse to delete the empty record in a compacted topic.
@@ -439,15 +441,16 @@ func (p *stopping) primeEmptyLog(ctx context.Context, st *epoch.Stop, rec *ledge
 
 // writePrimer writes and deletes one empty record in a log that has no visible record between the offsets start and end.
 func (p *stopping) writePrimer(ctx context.Context, rec *ledger.PartitionState, start, end int64) error {
-	f := p.eng.filler
-	if start < end { // Pin the log start. Otherwise the deletion would move the start that clients see up to end.
+	f := p.eng.fills
+	if start < end {
+		// Store the log start in the ledger first. Otherwise the deletion would move the start that clients see up to end.
 		if err := f.Writer.PutNotes(ctx, trimnote.Subject.New(rec.Key(), trimnote.Of(rec, start, 1))); err != nil {
 			return err
 		}
 	}
 	_, err := fill.Partition{Client: f.Dest.For(ctx), Topic: p.topic, Partition: p.partition}.Advance(ctx, 1, fillStepTime)
 	if err != nil && start < end {
-		// Remove the pin, because a client's record may get the offset that the empty record was meant to have.
+		// Remove the stored log start again, because a client's record may get the offset that the empty record was meant to have.
 		return errors.Join(err, f.Writer.PutNotes(ctx, trimnote.Subject.Tombstone(rec.Key())))
 	}
 	return err

@@ -30,9 +30,10 @@ import (
 // on mirroring. The fill's note in the ledger then makes this instance, or the partition's next owner, start again at step 1.
 
 const (
-	// recopyRetryInterval is the pause after a check that could not decide whether to copy the log again.
+	// recopyRetryInterval is the pause before the next check, if a check could not decide whether to copy the log again.
 	recopyRetryInterval = 3 * time.Second
-	// recopyCheckTimeout limits the check in step 1, because commands for the partition wait until the check ends.
+	// recopyCheckTimeout limits the time for checking that the source still has all of the copy's records. Commands for the partition wait
+	// until that check ends.
 	recopyCheckTimeout = 15 * time.Second
 )
 
@@ -40,19 +41,19 @@ const (
 // same_offsets, this is needed when the source's log gets its first holes and the earlier fill has left no spare offsets for them.
 type recopyRequest struct {
 	source     conns.Leader // the source's leader that has confirmed the log's records
-	emptied    bool         // the ledger already describes the log as empty (step 2)
-	checkedEnd int64        // the end offset of the records that step 1 has checked
+	emptied    bool         // emptied says that the ledger already describes the log as empty.
+	checkedEnd int64        // checkedEnd is the broker's offset up to which the source is known to have the copy's records.
 }
 
 // checkRoom checks whether a running partition has too few spare offsets for the source's holes. If so, it wakes the partition, which may
 // then copy the log again. The caller holds mu.
 func (p *Partition) checkRoom(s pipeline.Snapshot) {
 	r, ok := p.state.(*running)
-	if !ok || !p.eng.filler.appliesTo(p.topic) || p.rebuilding() {
+	if !ok || !p.eng.fills.appliesTo(p.topic) || p.rebuilding() {
 		return
 	}
 	open := p.rec.Log.Open()
-	if !p.eng.filler.noteOf(p).AwaitsRoom(open, max(s.Tail.P, open.PStart)-max(s.Tail.Position, open.VStart)) {
+	if !p.eng.fills.noteOf(p).AwaitsRoom(open, max(s.Tail.P, open.PStart)-max(s.Tail.Position, open.VStart)) {
 		return
 	}
 	p.markChangedAfter(recopyRetryInterval)
@@ -64,19 +65,21 @@ func (p *Partition) checkRoom(s pipeline.Snapshot) {
 
 // staysOnSource reports whether the clients use the source, and neither a switch nor a command is under way. The caller holds mu.
 func (p *Partition) staysOnSource() bool {
-	c := p.eng.store.Clients(p.rec.Mirror)
-	onSource := c.Err == nil && !c.OnThisCluster // Err means that the switch's state can't be read, and Here that the clients use the destination.
+	c := p.eng.store.ClientLocation(p.rec.Mirror)
+	// Err is set if the switch's state can't be read. OnThisCluster means that the clients use the destination.
+	onSource := c.Err == nil && !c.OnThisCluster
 	// A switch that is under way (Moving) or a pending command may fail the partition over. The log must not be empty at that moment.
 	return onSource && !c.Moving && p.pendingCommand() == nil
 }
 
-// fillingForRecopy reports whether mirroring is halted because the emptied log is being filled (step 3 above). The caller holds mu.
+// fillingForRecopy reports whether mirroring is halted because the log was emptied to be copied again, and is now being filled. The caller
+// holds mu.
 func (p *Partition) fillingForRecopy() bool {
 	r, ok := p.state.(*recovering)
 	if !ok || r.request == nil {
-		return false // Step 3 runs as part of a recovery, and no recovery has been requested.
+		return false // The emptied log is filled as part of a recovery, and no recovery has been requested.
 	}
-	// recopy is set if the recovery is to copy the log again. emptied is set once step 2 is done.
+	// recopy is set if the recovery is to copy the log again. emptied is set once the ledger describes the log as empty.
 	return r.request.recopy != nil && r.request.recopy.emptied
 }
 
@@ -88,11 +91,11 @@ func (p *running) requestRecopy(ctx context.Context) error {
 	src := p.src
 	confirmed := p.fetchesSucceed(p.syncState())
 	p.mu.Unlock()
-	turns := p.eng.filler.limits[priority.Of(ctx)].steps
-	if !confirmed || !tryAcquire(ctx, turns) {
+	steps := p.eng.fills.limits[priority.Of(ctx)].steps
+	if !confirmed || !tryAcquire(ctx, steps) {
 		return ctx.Err()
 	}
-	defer func() { <-turns }()
+	defer func() { <-steps }()
 	if p.planRecopy(ctx, src) != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -101,21 +104,21 @@ func (p *running) requestRecopy(ctx context.Context) error {
 	return nil
 }
 
-// planRecopy performs step 1, and returns the ledger note for the new fill. The note's field At is the end offset of the records that were
-// checked.
+// planRecopy checks whether the log can be emptied and copied again (step 1), and returns the ledger note for the new fill. The note's
+// field Reached is the end offset of the records that were checked.
 //
 // planRecopy returns nil if the log is not to be copied again. If the reason is permanent, it stores the reason in the ledger. Errors are
 // only logged, because they must not interrupt mirroring.
 func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fill {
-	f := p.eng.filler
+	f := p.eng.fills
 	was := f.noteOf(p)
 	if was == nil || was.NoRecopyReason != "" {
 		return nil
 	}
 	next, err := p.checkRecopyable(ctx, src, *was)
-	if kept, ok := errors.AsType[fill.NotReplaceableError](err); ok {
-		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", kept)
-		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{TopicID: was.TopicID, NoRecopyReason: string(kept)})
+	if notReplaceable, ok := errors.AsType[fill.NotReplaceableError](err); ok {
+		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", notReplaceable)
+		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{TopicID: was.TopicID, NoRecopyReason: string(notReplaceable)})
 		err = f.Writer.PutNotes(ctx, why)
 		if err == nil {
 			return nil
@@ -133,10 +136,10 @@ func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fi
 	return &next
 }
 
-// checkRecopyable reads the destination's log, and then checks that the source still has all of its records. It returns note with the new
-// fill's target.
+// checkRecopyable reads the destination's log, and then checks that the source still has all of that log's records. It returns the fill's
+// ledger note, updated with the offset that the new fill must reach.
 func (p *Partition) checkRecopyable(ctx context.Context, src conns.Leader, note ledger.Fill) (ledger.Fill, error) {
-	f := p.eng.filler
+	f := p.eng.fills
 	p.mu.Lock()
 	rec := p.rec
 	position := p.pipe.Snapshot().Tail.Position
@@ -188,7 +191,7 @@ func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec
 		return nil
 	}
 	anew := ledger.HolesNote.New(rec.Key(), ledger.HoleRecopy{TopicID: note.TopicID})
-	if err := p.eng.filler.Writer.PutNotes(ctx, anew, ledger.FillNote.New(rec.Key(), *note)); err != nil {
+	if err := p.eng.fills.Writer.PutNotes(ctx, anew, ledger.FillNote.New(rec.Key(), *note)); err != nil {
 		return err
 	}
 	p.slog.Info("the log has got its first holes, so it is copied again with room for them", "room", note.Room)
@@ -201,9 +204,10 @@ func (p *recovering) emptyForRecopy(ctx context.Context, r *recoveryRequest, rec
 	return nil
 }
 
-// fillForRecopy performs a part of step 3, and reports whether the recovery can go on with r.
+// fillForRecopy deletes the old records of a log that is to be copied again, and performs a part of the new fill (step 3). It reports
+// whether the recovery r can go on.
 func (p *recovering) fillForRecopy(ctx context.Context, r *recoveryRequest, rec *ledger.PartitionState) (done bool, err error) {
-	f := p.eng.filler
+	f := p.eng.fills
 	start := firstVisibleOffset(&rec.Log)
 	p.filling.round = max(rec.Log.LastGen, 1)
 	p.filling.discard = r.recopy.checkedEnd

@@ -77,8 +77,8 @@ func (t *Tuning) defaults() {
 	setDefault(&t.BumpStep, epoch.BumpStep)
 }
 
-// fencingMargin returns how close the source's leader epoch may come to the leader epoch that clients see, before the clients' epoch is
-// raised.
+// fencingMargin returns the minimum distance between the source's leader epoch and the leader epoch that clients see. If the source's epoch
+// comes closer, the epoch that clients see is raised.
 func (t *Tuning) fencingMargin() int32 {
 	if t.FencingStep == 0 {
 		return 0
@@ -116,15 +116,16 @@ type Options struct {
 	// SourceLedger returns a partition's state in the source cluster's ledger. The result must include everything that was written to that
 	// ledger before the call.
 	SourceLedger func(ctx context.Context, topic string, partition int32) epoch.SourceRecord
-	// WhyNotReady returns the reason why a topic that the mirror doesn't select ([Spec].Idle) can't fail back. sure means that waiting
-	// won't help. The function must not use responses that the source sent before the time since. It is nil if this instance's
-	// configuration lacks the mirror.
+	// WhyNotReady returns the reason why a topic can't fail back. It is called for topics that the mirror doesn't select ([Spec].Idle).
+	// sure means that waiting won't help. The function must not use responses that the source sent before the time since. WhyNotReady is
+	// nil if this instance's configuration lacks the mirror.
 	WhyNotReady func(topic string, since time.Time) (why string, sure bool)
 	// EndTxns ends the transactions that are open in a destination partition. A transaction that stayed open across a truncation would
 	// block read_committed consumers (H9).
 	EndTxns func(ctx context.Context, topic string, partition int32) error
-	// FinalGroupSync copies the groups' offsets for a partition one last time, within the bounds b, before the partition becomes STOPPED.
-	// The returned ledger notes are written together with the state STOPPED. The function must return in a bounded time, and may be nil.
+	// FinalGroupSync copies the groups' offsets for a partition one last time, before the partition becomes STOPPED. b describes the copy's
+	// range of offsets. The returned ledger notes are written together with the state STOPPED. The function must return in a bounded time,
+	// and may be nil.
 	FinalGroupSync func(ctx context.Context, k partkey.Key, b groups.Bounds) ([]*ledger.Note, error)
 	// MassDeleted reports whether the source has deleted the records of many topics at once, including this topic's. It may be nil.
 	MassDeleted func(ctx context.Context, topic string) (bool, error)
@@ -162,7 +163,7 @@ type Engine struct {
 	src, dst *conns.Pool
 	ends     struct{ src, dst *conns.OffsetLookups }
 	workers  *pipeline.Workers
-	filler   *fillScheduler // nil without Options.Fill
+	fills    *fillScheduler // nil without Options.Fill
 
 	runner jobs.Runner            // runs the partitions' goroutines
 	active active.Set[*Partition] // tracks which partitions have work (activity.go)
@@ -170,8 +171,8 @@ type Engine struct {
 
 	saving sync.Mutex    // guards saved and due; must be locked before mu
 	saved  active.Cursor // CheckpointsDue has seen all changes up to this cursor
-	// due holds the partitions that have changed before the cursor saved, and whose checkpoints have not been taken yet. The key is the
-	// ledger partition.
+	// due holds the partitions whose checkpoints have yet to be taken, although CheckpointsDue has already seen their changes. The key is
+	// the number of the ledger partition that stores the checkpoint.
 	due map[int32]map[*Partition]bool
 
 	mu     sync.Mutex
@@ -226,17 +227,17 @@ func New(o Options) *Engine {
 		store:    extendStore(o.Store),
 		Options:  o,
 		seed:     maphash.MakeSeed(),
-		filler:   newFillScheduler(o.Fill),
+		fills:    newFillScheduler(o.Fill),
 		parts:    map[partkey.Key]*Partition{},
 		topics:   map[string]int{},
 		watched:  map[string]int{},
 		counters: map[string]*topicMetrics{},
 	}
-	var beside *pipeline.Workers
+	var sharedWorkers *pipeline.Workers
 	if b := o.ShareWith; b != nil {
 		e.src = b.src.WithOwnLimit()
 		e.dst = b.dst.WithOwnLimit()
-		beside = b.workers
+		sharedWorkers = b.workers
 	} else {
 		e.src = conns.NewPool(o.Source)
 		e.dst = conns.NewPool(o.Dest)
@@ -244,8 +245,8 @@ func New(o Options) *Engine {
 	e.ends.src = conns.NewOffsetLookups(e.src)
 	e.ends.dst = conns.NewOffsetLookups(e.dst)
 	e.workers = pipeline.NewWorkers(e.workersConfig())
-	if beside != nil {
-		e.workers.Join(beside)
+	if sharedWorkers != nil {
+		e.workers.Join(sharedWorkers)
 	}
 	return e
 }
@@ -406,8 +407,8 @@ func (e *Engine) SetSource(c *Cluster) {
 }
 
 // SetDest gives the engine newer metadata of the destination. When a partition's leader epoch has changed, the partition reads the end of
-// its log again, and opens a new generation, so that delayed writes stay hidden (F4b). The caller should therefore poll the metadata every
-// few seconds.
+// its log again. It also gives its further batches a new generation number, so that delayed writes with the old number stay hidden (F4b).
+// The caller should therefore poll the metadata every few seconds.
 func (e *Engine) SetDest(c *Cluster) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -53,7 +53,8 @@ func (e *Engine) CheckpointsIn(n int32) (out []ledger.Checkpoint) {
 	return out
 }
 
-// checkpointTaken reports whether the partition's checkpoint was taken after the partition last changed. The caller holds e.saving.
+// checkpointTaken reports whether the partition's checkpoint was collected for writing to the ledger after the partition last changed. The
+// caller holds e.saving.
 func (e *Engine) checkpointTaken(p *Partition, changed active.Cursor) bool {
 	return changed <= e.saved && !e.due[ledger.PartitionOf(p.topic, p.partition)][p]
 }

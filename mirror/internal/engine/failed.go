@@ -142,7 +142,7 @@ func (p *failed) retry(ctx context.Context) error {
 			return nil
 		}
 		p.become(&recovering{Partition: p.Partition, request: &recoveryRequest{why: "retry"}})
-		p.pipe.Halt() // lets the status show newer errors again
+		p.pipe.Halt() // Halting the pipeline lets newer errors replace the reason for FAILED in the partition's status.
 		return nil
 	}
 	if written {

@@ -14,8 +14,9 @@ func (p *Partition) firstOffset(sourceStart int64) int64 {
 	return max(sourceStart, beginnote.Of(p.eng.store, p.rec))
 }
 
-// sourceCopyStart returns the offset at which the current source began to copy this log before a failover, or 0. A failback keeps the local
-// records below that offset. The result is -1 if the offset is unknown, and the failback then keeps all records.
+// sourceCopyStart is for a failback, in which the current source used to be a copy of this log. It returns the offset at which that copy
+// began, or 0. The failback keeps the local records below that offset. The result is -1 if the offset is unknown, and the failback then
+// keeps all records.
 func (p *Partition) sourceCopyStart() int64 {
 	point, err := beginnote.Remote.Shared(p.eng.store, p.topic)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// GroupBounds returns the offsets of the copy to which groups' committed offsets must be fitted when they are synced. If the partition's
-// group offsets are not to be synced now, it also returns the reason.
+// GroupBounds returns the copy's range of offsets, against which groups' committed offsets are checked when they are synced. If the
+// partition's group offsets are not to be synced now, it also returns the reason.
 func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -43,15 +43,15 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 		// The log still ends with records that clients have written to the destination, so the source's offsets don't apply to the log yet.
 		return groups.Bounds{}, groups.NotReady
 	}
-	refill := p.remirroredRange()
-	// A failback may have truncated records that both clusters had, and copies them again up to refill.To. The group sync waits for this
-	// copy. Otherwise it would lower groups' offsets to an end that is about to rise again.
+	remirrored := p.remirroredRange()
+	// A failback may have truncated records that both clusters had, and copies them again up to remirrored.To. The group sync waits for
+	// this copy. Otherwise it would lower groups' offsets to an end that is about to rise again.
 	//
 	// But the sync must not wait if the source lacks the next record. After the source has deleted records, mirroring itself waits until
 	// the groups have been synced.
 	at := s.Tail.Position
 	sourceHasNext := at >= s.SourceStart && (s.SourceEnd < 0 || at < s.SourceEnd)
-	if at < refill.To && sourceHasNext {
+	if at < remirrored.To && sourceHasNext {
 		return groups.Bounds{}, groups.NotReady
 	}
 	if p.rebuilding() { // During a rebuild, the bounds are those of the old log, which clients still read (H15).
@@ -61,7 +61,7 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 		l := &p.rec.Log
 		v := max(s.VisibleTail.VEnd, min(l.Start, s.VisibleTail.Position))
 		return groups.Bounds{
-			Log: l, Start: l.Start, End: v, Position: max(s.VisibleTail.Position, v), Verified: -1, Rebuild: p.lastRebuild, Refill: refill,
+			Log: l, Start: l.Start, End: v, Position: max(s.VisibleTail.Position, v), Verified: -1, Rebuild: p.lastRebuild, Refill: remirrored,
 			NextStart: pendingLogStart(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.sourceRecreated(),
 		}, 0
 	}
@@ -73,7 +73,7 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 		Position:  max(s.Tail.Position, v),
 		Verified:  s.Verified,
 		Rebuild:   p.lastRebuild,
-		Refill:    refill,
+		Refill:    remirrored,
 		NextStart: pendingLogStart(s, p.rec.Work()),
 		Omitted:   omitted(s, p.rec.Work()),
 		TopicID:   p.rec.SourceTopicID,
@@ -84,9 +84,9 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 // syncGroupsOnce syncs the groups' offsets one last time before the partition becomes STOPPED with the log l. A failed sync doesn't block
 // the failover.
 //
-// It returns false if it has just run a sync. A sync takes time, so the caller must then check the log's end again. It returns true if no
-// further sync is needed. After a sync, it then also advances the start of l to the source's log start, as far as the groups' synced
-// offsets allow.
+// It returns false if it has just run a sync. A sync takes time, so the caller must then check the log's end and call syncGroupsOnce again.
+// It returns true if no further sync is needed. If l ends in mirrored records, it then also moves the start of l towards the source's log
+// start, as far as the groups' synced offsets allow.
 func (p *stopping) syncGroupsOnce(ctx context.Context, st *epoch.Stop, l *epoch.Log) bool {
 	if was := st.Book.Log.Open(); was == nil || was.Kind == epoch.Native || l.Open() == nil {
 		return true // Nothing was mirrored since clients last wrote to this cluster, so their committed offsets remain valid.

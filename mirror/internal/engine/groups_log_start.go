@@ -9,13 +9,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Kafka Streams deletes the records of a repartition topic as soon as it has committed their offsets. On the destination, the group's
-// offset stays lower until the application's output has been mirrored. After a failover, the group would therefore need the deleted
-// records. So the copy follows the source's log start only after that start has passed the commit barrier, which delays the groups' offsets
-// in the same way (R9).
+// Kafka Streams deletes the records of a repartition topic as soon as it has committed their offsets. On the destination, the commit
+// barrier delays the group's offsets until the application's output has been mirrored. After a failover, the group would therefore need the
+// deleted records. So the same barrier delays the source's log start, and the copy's log start follows only afterwards (R9).
 
-// pendingLogStart returns the source's log start offset if that offset is above the start of l, and has not passed the groups' commit
-// barrier yet. Otherwise it returns 0.
+// pendingLogStart returns the source's log start offset if that offset is above the start of l, but the copy may not follow it yet.
+// Otherwise it returns 0. The copy follows only after the output that groups have made of the deleted records has been mirrored.
 func pendingLogStart(s pipeline.Snapshot, l *epoch.Log) int64 {
 	if s.SourceStart > max(s.PassedStart, l.Start) {
 		return s.SourceStart
@@ -23,18 +22,18 @@ func pendingLogStart(s pipeline.Snapshot, l *epoch.Log) int64 {
 	return 0
 }
 
-// PassStart tells the partition that the source's log start offset start has passed the groups' commit barrier, so the copy's log start may
-// follow.
+// PassStart allows the copy's log start to move up to start, the source's log start offset. It is called once the output that groups have
+// made of the deleted records has been mirrored.
 func (p *Partition) PassStart(start int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// the last group sync has read the log start from the source itself
+	// In these two states, start comes from the last group sync, which has read it directly from the source.
 	p.pipe.AllowStart(start, is[stopping](p.state) || is[caughtUp](p.state))
 }
 
-// maySkipToStart reports whether mirroring may start over at the source's log start, which retention has moved beyond the next offset to
-// copy. Starting over drops all records of the copy, so the new start must first pass the groups' commit barrier. Nothing is mirrored
-// meanwhile, so the wait ends after [groups.StuckLimit].
+// maySkipToStart reports whether mirroring may start over at the source's log start, after retention has moved that start beyond the next
+// offset to copy. Starting over drops all records of the copy. So it must wait until the output that groups have made of these records has
+// been mirrored. The partition copies nothing meanwhile, so the wait ends after [groups.StuckLimit].
 func (p *running) maySkipToStart(a *pipeline.EndCheck, start int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -100,11 +100,11 @@ func (p *Partition) epochNeedsRaise(sle int32, l *epoch.Log, pe int32) bool {
 	return sle+p.eng.frontEpochRaise.Load()+p.epochHeadroom() > l.Shown(pe)-p.eng.Tuning.fencingMargin()
 }
 
-// epochHeadroom returns how far the leader epoch that clients see is kept above the source's during mirroring, so that a failover need not
-// raise the epoch. The headroom applies if the mirror has a front. It also applies if Lockstep has no front of its own, but follows the
-// switches of another Lockstep installation.
+// epochHeadroom returns how far above the source's leader epoch the epoch that clients see is kept during mirroring. With this headroom, a
+// failover need not raise the epoch. The headroom applies if the mirror has a front, or follows the switches of another Lockstep
+// installation.
 func (p *Partition) epochHeadroom() int32 {
-	if p.eng.Tuning.Fronted || p.eng.store.Clients(p.eng.Mirror).Known {
+	if p.eng.Tuning.Fronted || p.eng.store.ClientLocation(p.eng.Mirror).Known {
 		return p.eng.Tuning.BumpStep
 	}
 	return 0

@@ -25,7 +25,7 @@ func (p *Partition) rememberWrite(r *ledger.PartitionState) {
 }
 
 // hasForeignEntry reports whether the ledger has a newer state of the partition that this instance has not tried to write. Another instance
-// has then acted as the partition's owner, and the state in memory is outdated (M20). The caller holds mu.
+// must then have taken the partition over, and the state in memory is outdated (M20). The caller holds mu.
 func (p *Partition) hasForeignEntry() bool {
 	s := p.eng.Store.Partition(p.topic, p.partition)
 	if p.rec == nil || s == nil || s.Record == nil {
@@ -47,8 +47,8 @@ func (p *Partition) hasForeignEntry() bool {
 }
 
 // superseded reports whether another instance has taken the partition over, so that this instance must give the partition up. It returns
-// false for a partition that is paused, not selected by the mirror, or closed, because another mirror may rightly have written the ledger
-// entry of such a partition.
+// false for a partition that is paused, not selected by the mirror, or closed. Another mirror may rightly have written the ledger entry of
+// such a partition.
 func (p *Partition) superseded() bool {
 	inCharge := !is[idle](p.state) && !is[closed](p.state) && !p.unselected
 	return inCharge && p.hasForeignEntry()
@@ -64,8 +64,8 @@ func (p *Partition) supersededError() error {
 var errStaleState = errors.New("the ledger has a newer record of the partition")
 
 // put applies change to a copy of the partition's state, writes the copy to the ledger, and stores it in p.rec. If the ledger already has a
-// newer entry with a different log or state, put writes nothing and returns errStaleState, because the caller has computed the change from
-// the old entry.
+// newer entry with a different log or state, put writes nothing and returns errStaleState. The caller's change is then based on an outdated
+// entry.
 func (p *Partition) put(ctx context.Context, change func(*ledger.PartitionState)) error {
 	return p.putWith(ctx, p.eng.Store.Put, change)
 }
@@ -157,8 +157,9 @@ func (p *Partition) reload() (moved bool) {
 	return true
 }
 
-// sameLogAndState reports whether the ledger entry now has the same state and the same logs as the earlier entry was. Lineage is the id of
-// the log's history. Shadow is the replacement log of a rebuild. Pairs say up to where the log agrees with other clusters' logs.
+// sameLogAndState reports whether two ledger entries of a partition, was and now, have the same state and the same logs. Lineage is the id
+// of the log's history. Shadow is the replacement log while a compacted log is copied again. Pairs say up to where the log agrees with
+// other clusters' logs.
 func sameLogAndState(was *ledger.PartitionState, now *ledger.Partition) bool {
 	return was.State == now.Record.State &&
 		was.Lineage == now.Record.Lineage &&
@@ -182,9 +183,10 @@ func (p *Partition) usableCheckpoint(rec *ledger.PartitionState) *ledger.Checkpo
 		return nil
 	}
 	cp, l := s.Checkpoint, &rec.Log
-	// The checkpoint names the generation under which it was taken. If that generation had no batch, a recovery has replaced it with a
-	// newer one. The checkpoint's position is still valid unless the log was truncated, so the checkpoint is applied to the newer
-	// generation. The position thus survives an instance that dies before it writes a checkpoint of its own.
+	// Mirrored batches carry a generation number, and the checkpoint names the generation that was current when it was taken. If that
+	// generation had no batch, a recovery has replaced it with a newer one. The checkpoint's position is still valid unless the log was
+	// truncated, so the checkpoint is applied to the newer generation. The position is thus not lost if an instance dies before it writes
+	// its own checkpoint.
 	if l.Open() != nil && !l.HasGeneration(cp.Under) && cp.Stands(rec) {
 		cp = new(*cp) // a copy, because cp is shared with the instance's copy of the ledger
 		cp.Under = l.Open().Gen

@@ -13,9 +13,9 @@ import (
 // pinned with a note in the ledger. LOG_ALIGNMENT does this for a log that clients have written to. The task that watches retention does it
 // for a log that is being mirrored.
 
-// PinLogStart returns a ledger note that keeps an empty log's start at or below offset. physical is the broker's log start offset. It
-// returns nil if an existing note already covers that broker offset. It also returns nil if the existing note can't be read, because that
-// note may cover the offset.
+// PinLogStart returns a ledger note that keeps the start of an empty log, as clients see it, at or below offset. physical is the broker's
+// log start offset. It returns nil if the ledger already has such a note for that broker offset, or has a note that can't be read and so
+// may apply.
 func PinLogStart(v *ledger.View, r *ledger.PartitionState, offset, physical int64) *ledger.Note {
 	if t, err := trimnote.Subject.Get(v, r.Key()); err != nil || t.Applies(r, physical) {
 		return nil
@@ -23,12 +23,12 @@ func PinLogStart(v *ledger.View, r *ledger.PartitionState, offset, physical int6
 	return trimnote.Subject.New(r.Key(), trimnote.AtMost(r, offset, physical))
 }
 
-// pinStartIfEmptied pins the start of a log that will have no record left after a truncation at t. t is an offset as clients see it, and
-// physical is the broker's log start offset.
+// pinStartIfEmptied stores the log's start in the ledger if a truncation at t will leave the log without records. t is an offset as clients
+// see it, and physical is the broker's log start offset.
 func (p *aligning) pinStartIfEmptied(ctx context.Context, l *epoch.Log, physical, t int64) error {
 	switch s := l.Open(); {
-	case p.eng.filler == nil:
-		return nil // The pin can't be stored, because the ledger's writer is part of the fill's options.
+	case p.eng.fills == nil:
+		return nil // The log start can't be stored, because the engine gets its writer for ledger notes only with [FillOptions].
 	case s == nil || s.Kind != epoch.Native:
 		// The log doesn't end with clients' writes. The start of a mirrored log is pinned by the task that watches retention.
 		return nil
@@ -40,7 +40,7 @@ func (p *aligning) pinStartIfEmptied(ctx context.Context, l *epoch.Log, physical
 	p.mu.Lock()
 	rec := p.rec
 	p.mu.Unlock()
-	f := p.eng.filler
+	f := p.eng.fills
 	n := PinLogStart(f.View, rec, t, physical)
 	if n == nil {
 		return nil

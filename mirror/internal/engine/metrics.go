@@ -37,8 +37,8 @@ type MirrorPartition struct {
 	partkey.Key
 }
 
-// lastCloseLag is the lag that a partition had when this instance ceased to run it. The metrics go on reporting this lag while the
-// partition should run but doesn't, so that alerts keep firing.
+// lastLag is the lag that a partition had when this instance ceased to run it. The metrics go on reporting this lag while the partition
+// should run but doesn't, so that alerts keep firing.
 type lastLag struct {
 	since          time.Time // when the partition was last caught up, as far as is known
 	offsets, bytes int64

@@ -25,8 +25,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/pipeline"
 )
 
-// Partition is one mirrored partition on the instance that copies it. It holds the pipeline that copies the batches, and the state machine
-// (state.go) that its goroutine runs to recover, pause, fail over and fail back.
+// Partition is the object that mirrors one Kafka partition on this instance. It holds the pipeline that copies the batches. It also holds a
+// state machine (state.go), which the partition's goroutine runs to recover, pause, fail over and fail back.
 type Partition struct {
 	eng                *Engine
 	topic              string
@@ -49,8 +49,10 @@ type Partition struct {
 	// then not follow, not even at a failover.
 	keepsStart atomic.Bool
 
-	mu    sync.Mutex // guards all that follows
-	state state      // state can still be running although the pipeline has halted. The next call of syncState corrects that.
+	mu sync.Mutex // guards all that follows
+	// state is the current state of the state machine. It can remain [running] after the pipeline has halted, until the next call of
+	// syncState.
+	state state
 	waitState
 	// rec is the partition's state as stored in the ledger. It is nil until the partition's goroutine has loaded it, and stays nil if the
 	// ledger entry is unusable. Other goroutines can reach the partition as soon as it is added, so every exported method must work while
@@ -63,9 +65,10 @@ type Partition struct {
 	// was stored after all.
 	transitionFrom ledger.State
 	saved          ledger.Checkpoint // the checkpoint that was last returned for writing
-	takeover       journalTakeover   // this instance's takeover in the zero-loss journal
-	reminder       *time.Timer       // the timer of markChangedAfter
-	lastAudit      auditSnapshot
+	// takeover is this instance's announcement, in the zero-loss journal, that it now mirrors the partition.
+	takeover  journalTakeover
+	reminder  *time.Timer // the timer of markChangedAfter
+	lastAudit auditSnapshot
 
 	src, dst    conns.Leader // the leaders on both clusters; the pipeline has the same values
 	goneSince   time.Time    // when the topic first went missing from the source's metadata
@@ -179,8 +182,8 @@ func (p *Partition) run(ctx context.Context) {
 			}
 			if errors.As(err, &f) {
 				p.mu.Lock()
-				// If the pipeline already has an error, the loop must not continue at once. A command has priority over entering FAILED, so
-				// a failing command would be retried without the backoff below.
+				// If the pipeline already has an error, this loop must pause before its next round. A command has priority over entering
+				// FAILED, so a failing command would otherwise be retried without any backoff.
 				failing := p.mayFail() && p.pipe.Needs().Err == nil
 				if failing {
 					p.pipe.Fail(f)
@@ -248,7 +251,7 @@ func (p *Partition) CheckLedger() {
 	}
 	// A switch stores a failover command for every partition in advance. Such a command must not mark an inactive partition as changed.
 	// Otherwise all tasks that process changed partitions would still be busy while the switch makes clients wait.
-	if _, quiet := p.activity.Idle(); !quiet || p.isPending() || !p.hasPreparedFailover() {
+	if _, inactive := p.activity.Idle(); !inactive || p.isPending() || !p.hasPreparedFailover() {
 		p.updatePending()
 	}
 }
@@ -256,8 +259,8 @@ func (p *Partition) CheckLedger() {
 // needsWaking reports whether a change in the ledger, or the passing of time, has given the partition's goroutine work. The caller holds
 // mu.
 func (p *Partition) needsWaking() bool {
-	switch c, completed := p.state.(*caughtUp); {
-	case completed && c.next() != nil:
+	switch c, isCaughtUp := p.state.(*caughtUp); {
+	case isCaughtUp && c.next() != nil:
 		// A switch has halted the partition to fail it over, but another command has replaced that failover. The partition must resume
 		// mirroring.
 		return true
@@ -274,9 +277,9 @@ func (p *Partition) needsWaking() bool {
 	return false
 }
 
-// checkpoint returns the current checkpoint, a ledger entry from which the partition's next owner learns where the log ends. ok is false if
-// the checkpoint has not changed since the last call, or if no checkpoint may be written now. final says that this instance is giving the
-// partition up. clean says that no write was in flight at that moment.
+// checkpoint returns the current checkpoint: a ledger entry that says where the log ends, for the next instance that mirrors the partition.
+// ok is false if the checkpoint has not changed since the last call, or if no checkpoint may be written now. final says that this instance
+// is giving the partition up. clean says that no write was in flight at that moment.
 func (p *Partition) checkpoint(final, clean bool) (cp ledger.Checkpoint, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -300,13 +303,13 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 	case !s.Running && !resting && !closedCleanly:
 		return cp, false // The pipeline has halted, and the log may not end at its tail.
 	case s.Uninspected != nil:
-		// Another writer's batches in this compacted log have not been inspected yet. The partition's next owner would read from the
-		// checkpoint on, and miss these batches. The log cleaner could then keep them in place of mirrored records (H1).
+		// Another writer's batches in this compacted log have not been inspected yet. An instance that takes the partition over would read
+		// from the checkpoint on, and miss these batches. The log cleaner could then keep them in place of mirrored records (H1).
 		return cp, false
 	case p.uncopiedEnd > s.Tail.Position && !p.rebuilding():
-		// Up to p.uncopiedEnd, the log has hidden copies of records that the mirror has yet to write again. The partition's next owner
-		// would conclude from a checkpoint that they have been written (H1). During a rebuild a checkpoint is safe, because the next owner
-		// inspects the whole rebuilt log.
+		// Up to p.uncopiedEnd, the log has hidden copies of records that the mirror has yet to write again. An instance that takes the
+		// partition over would conclude from a checkpoint that the records have been written again (H1). While the log is being rebuilt, a
+		// checkpoint is safe, because that instance would inspect the whole rebuilt log.
 		return cp, false
 	}
 	cp = ledger.Checkpoint{
@@ -320,7 +323,8 @@ func (p *Partition) buildCheckpoint(s pipeline.Snapshot, final, clean bool) (cp 
 		cp.EndShown = max(cp.EndShown, p.rec.Shadow.Target)
 	}
 	if s.MaxVisible < 0 {
-		cp.SourceEnd = -1 // readers may have seen more than the end that the source reported
+		// The source's end counts as unknown, because consumers may have read beyond the end that the source last reported.
+		cp.SourceEnd = -1
 	}
 	return cp, true
 }
@@ -362,9 +366,9 @@ func (p *Partition) checkpointOf(s pipeline.Snapshot, final, clean bool) (cp led
 	return cp, true
 }
 
-// storedCaughtUp returns the time CaughtUp of the checkpoint in the ledger, if the log has only grown between that checkpoint and cp.
-// Otherwise it returns zero. An instance that has not reached the source yet uses the result, so as not to erase the time that the
-// partition's former owner measured. The caller holds mu.
+// storedCaughtUp returns when the copy was last caught up, according to the checkpoint in the ledger. It returns zero unless the log has
+// only grown between that checkpoint and cp. An instance that has not reached the source yet uses the result, so that it doesn't erase the
+// time that an earlier instance has measured. The caller holds mu.
 func (p *Partition) storedCaughtUp(cp ledger.Checkpoint) time.Time {
 	old := p.usableCheckpoint(p.rec)
 	switch {
@@ -385,9 +389,9 @@ func (p *Partition) quiesce(ctx context.Context) bool {
 	p.mu.Lock()
 	// The outcome of all earlier writes is known if the partition was copying until now. It is also known if this instance has halted the
 	// partition in an orderly way, for a pause or for a switch (caughtUp).
-	flowed := p.pipe.Halt()
+	wasCopying := p.pipe.Halt()
 	paused := is[idle](p.state) && p.tailKnown
-	sure := flowed || paused || is[caughtUp](p.state)
+	sure := wasCopying || paused || is[caughtUp](p.state)
 	p.state = &closed{}
 	p.mu.Unlock()
 	return sure && p.pipe.Drain(ctx)

@@ -31,8 +31,8 @@ func (p *pausing) step(ctx context.Context) error {
 	return nil
 }
 
-// awaitInFlight returns true if no write is in flight. Otherwise it pauses briefly and returns false. Once inFlightTimeout has passed after
-// the time since, it abandons the write, whose outcome then counts as unknown.
+// awaitInFlight returns true if no write is in flight. Otherwise it pauses briefly and returns false. The wait began at the time since.
+// Once the wait has lasted inFlightTimeout, awaitInFlight abandons the write and returns true. The write's outcome then counts as unknown.
 func (p *Partition) awaitInFlight(ctx context.Context, since time.Time) bool {
 	busy := p.pipe.Snapshot().InFlight
 	if busy && time.Since(since) >= inFlightTimeout {

@@ -31,11 +31,12 @@ func (p *recovering) next() job { return p.step }
 // recoveryRequest says why a partition must halt and read the end of the destination's log again. It also says what must happen to the log
 // before mirroring resumes, such as truncating, emptying or rebuilding it.
 type recoveryRequest struct {
-	why           string
-	force         bool // open a new generation even if nothing seems to have changed
+	why string
+	// force gives further batches a new generation number, even if nothing seems to have changed. That hides delayed writes.
+	force         bool
 	hasTruncation bool // truncateAt is set
-	// truncateAt is the highest source offset at which mirroring may continue. Visible records above it belong to the same history of the
-	// log.
+	// truncateAt is the highest source offset at which mirroring may continue. Any visible records above it belong to the same history as
+	// the source's records.
 	truncateAt int64
 	hasRestart bool // start over with an empty log at the source offset restart
 	restart    int64
@@ -77,8 +78,8 @@ func (r *recoveryRequest) merge(o recoveryRequest) *recoveryRequest {
 // step reads the end of the destination's log again, and resumes mirroring at that point.
 //
 // Each mirrored batch carries a generation number. Clients see a batch only if it has the generation that the ledger names for its offsets.
-// A new generation thus hides delayed writes and truncated records. step stores a new generation in the ledger before anything is fetched
-// or written.
+// A new generation thus hides delayed writes and truncated records. If a new generation is needed, step stores it in the ledger before
+// anything is fetched or written.
 func (p *recovering) step(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -87,7 +88,7 @@ func (p *recovering) step(ctx context.Context) error {
 	rec := p.rec
 	l := p.rec.Work()
 	m := p.ownWrites()
-	suspect := p.pipe.Snapshot().Uninspected
+	uninspected := p.pipe.Snapshot().Uninspected
 	p.mu.Unlock()
 
 	if err := destlog.CheckReachable(rec, dst); err != nil {
@@ -99,14 +100,15 @@ func (p *recovering) step(ctx context.Context) error {
 		}
 	}
 	if r.hasTruncation || r.hasRestart || r.rebuild != nil {
-		r.recopy = nil // the new copy is requested again after this recovery
+		r.recopy = nil // Drop the request to copy the log again. The partition repeats that request after this recovery.
 	}
 	if r.recopy != nil && r.recopy.emptied {
 		if done, err := p.fillForRecopy(ctx, r, rec); !done {
 			return err
 		}
 	}
-	if !r.hasTruncation && !r.hasRestart { // a truncation must not wait, and drops the end of the log anyway
+	if !r.hasTruncation && !r.hasRestart {
+		// A truncation doesn't wait for the destination's replicas. It is urgent, and drops the end of the log anyway.
 		if err := p.dest.AwaitReplicas(ctx, dst); err != nil {
 			return err
 		}
@@ -130,9 +132,9 @@ func (p *recovering) step(ctx context.Context) error {
 		p.rebuildIfNewlyCompacted(r, rec)
 		var anchor *epoch.Checkpoint
 		got, anchor, err = p.findLastVisible(ctx, c, l, dst, ph, cp, m)
-		// The log cleaner would keep a hidden record in place of an earlier visible record with the same key (H1). An instance that has not
-		// copied the partition yet (!m.Known) doesn't know what former owners have left in the log, so it searches for hidden batches. The
-		// search is unnecessary if the log is about to be emptied.
+		// The log cleaner would keep a hidden record in place of an earlier visible record with the same key (H1). If this instance has not
+		// copied the partition yet (!m.Known), earlier instances may have left hidden batches, so the log is searched for them. The search
+		// is unnecessary if the log is about to be emptied.
 		inheritsLog := !m.Known && !r.hasRestart
 		if err == nil && p.compacted && inheritsLog {
 			err = p.findInheritedHidden(ctx, c, l, dst, ph, cp, &got)
@@ -164,7 +166,7 @@ func (p *recovering) step(ctx context.Context) error {
 	if !r.hasTruncation && !r.hasRestart && r.rebuild == nil {
 		// Batches that the destination has acknowledged under a new leader epoch are hidden, and the source may no longer be available to
 		// send them again. So they are read from the destination's log and written again (H31).
-		kept, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
+		rewritten, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
 			Log:        l,
 			Leader:     dst,
 			Ends:       ph,
@@ -175,16 +177,17 @@ func (p *recovering) step(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if kept != nil {
-			t = kept.Tail
-			b, next = p.withNextLog(rec, l, kept.Log, dst)
+		if rewritten != nil {
+			t = rewritten.Tail
+			b, next = p.withNextLog(rec, l, rewritten.Log, dst)
 		}
 	}
 
-	fresh := genOf(next) != genOf(l) // The recovery opens a new generation.
+	// fresh says that further batches get a new generation number, which hides delayed writes and truncated records.
+	fresh := genOf(next) != genOf(l)
 	state := epoch.StateMirroring
 	// A truncation after an unclean leader election on the source leads to ULE_RECOVERY, which waits until all instances have read the
-	// truncation. That wait must not be skipped when the partition changes its owner or fails.
+	// truncation. That wait must not be skipped when the partition moves to another instance or fails.
 	interrupted := rec.State == epoch.StateULERecovery || (rec.State == epoch.StateFailed && rec.Previous == epoch.StateULERecovery)
 	if r.ule || interrupted {
 		state = epoch.StateULERecovery
@@ -234,8 +237,8 @@ func (p *recovering) step(ctx context.Context) error {
 		p.shared.Retract()
 		cp = nil
 	}
-	// The recovery has also read the other writer's batches (suspect).
-	done := pipeline.Done{Inspected: suspect, Recopy: r.rebuild != nil || r.recopy != nil}
+	// The recovery has also read any uninspected batches of other writers, so they now count as inspected.
+	done := pipeline.Done{Inspected: uninspected, Recopy: r.rebuild != nil || r.recopy != nil}
 	if fresh && (r.hasTruncation || r.hasRestart) {
 		done.TruncatedAt = &t.Position
 	}
@@ -253,8 +256,8 @@ func (p *recovering) step(ctx context.Context) error {
 	p.pipe.Advance(done)
 	p.mu.Unlock()
 
-	// An instance that has taken the partition over loads the records that former owners have left in the spool, because the source may no
-	// longer be available to send them again. These records fit the log only if the log is not being truncated, emptied or rebuilt.
+	// An instance that has taken the partition over loads the records that earlier instances have left in the spool. The source may no
+	// longer be available to send these records again. The records fit the log only if the log is not being truncated, emptied or rebuilt.
 	logContinues := b.Shadow == nil && !r.hasTruncation && !r.hasRestart
 	if !m.Known && logContinues {
 		if err := p.pipe.RestoreTxnBuffer(ctx, txnbuffer.Start{Offset: t.Position, Floor: t.VEnd, Epoch: t.Epoch}); err != nil && !canceled(ctx) {
@@ -283,8 +286,8 @@ func (p *recovering) step(ctx context.Context) error {
 	return nil
 }
 
-// withNextLog returns the log state of rec, with next in place of l. The offsets that earlier failovers have stored are lowered to fit
-// next. withNextLog also returns next, in which the leader epoch that clients see is raised if necessary.
+// withNextLog returns the description of rec's log for the ledger, with the log next in place of l. It lowers the offsets that earlier
+// failovers have stored, so that they fit next. The second result is next, with a higher leader epoch for clients if necessary.
 func (p *recovering) withNextLog(rec *ledger.PartitionState, l, next *epoch.Log, dst conns.Leader) (epoch.Book, *epoch.Log) {
 	b := epochstate.BookOf(rec, "")
 	if genOf(next) == genOf(l) {
@@ -322,8 +325,8 @@ func (p *Partition) resume(dst conns.Leader, fresh bool, t destlog.Tail, cp *led
 	p.syncState() // the destination's leader may have changed again
 }
 
-// nextLog returns the log in which mirroring continues, and that log's end. If a new generation is needed, nextLog opens one after the last
-// visible batch. Otherwise it returns l itself.
+// nextLog returns the log in which mirroring continues, and that log's end. If delayed writes or truncated records must be hidden, the
+// returned log has a new generation number for all batches after the last visible one. Otherwise nextLog returns l itself.
 func (p *recovering) nextLog(
 	ctx context.Context,
 	c *kconn.Conn,
@@ -413,7 +416,9 @@ func (p *recovering) nextLog(
 		return nil, t, fault.New(fault.Ledger, "%w", err)
 	}
 	n = n.WithLiveEnd(t.P)
-	vs := n.Open().VStart // vs is at most truncateAt, and no higher than the start of any span that the truncation removes (H5).
+	// vs is the offset at which the new span, or range of the log, begins. It is at most truncateAt, and no higher than the start of any
+	// span that the truncation removes (H5).
+	vs := n.Open().VStart
 	if r.lowerStart && vs < n.Start {
 		// The source has records at the truncation offset, and a higher log start would hide them.
 		c := *n
@@ -427,9 +432,11 @@ func (p *recovering) nextLog(
 			return nil, t, err
 		}
 	} else if !r.hasTruncation {
-		// If the new span replaces an empty span, it begins below truncateAt. Only transaction markers and aborted records lie in between.
-		// Mirroring still resumes at truncateAt, for three reasons (Z3): consumers have passed these offsets, the spool continues after
-		// them, and the source may no longer be available to send them again.
+		// If the new span, or range of the log, replaces an empty span, it begins below truncateAt. Only transaction markers and aborted
+		// records lie in between. Mirroring still resumes at truncateAt, for three reasons (Z3):
+		//   - Consumers have passed the offsets in between.
+		//   - The spool continues after them.
+		//   - The source may no longer be available to send them again.
 		vs = truncateAt
 		n.Chain = l.Chain.Truncate(truncateAt)
 	}

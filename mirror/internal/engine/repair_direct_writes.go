@@ -28,17 +28,18 @@ import (
 // destination broker, which fetches the idle partitions at their end offsets. The responses list the partitions that have new records or a
 // new leader.
 //
-// The verdict counts only records that the mirror has not written, because a failover loses no client's data with a transaction marker or
-// with a delayed write of the mirror. In a compacted log a delayed write matters too, because the log cleaner would keep it in place of a
-// visible record (H1).
+// The verdict counts only records that the mirror has not written. It ignores transaction markers and the mirror's own delayed writes,
+// because they contain no data that a client could lose. In a compacted log a delayed write matters too, because the log cleaner would keep
+// it in place of a visible record (H1).
 
 const (
 	// directPollInterval is how often each fetch session is polled, unless the mirror's refresh interval is shorter. The poll also detects
 	// a new leader, which may have lost the end of an idle log (F4b).
 	directPollInterval = 3 * time.Second
 	directTimeout      = 5 * time.Second // for the requests to one broker
-	// directTries is how often the engine tries to read another writer's batches before it reports a direct write. The tries last longer
-	// than a leader election. Usually the batches are only the marker of a transaction that a failback has ended.
+	// directTries is how often the engine tries to read another writer's batches. If all tries fail, the engine assumes that a client has
+	// bypassed the proxy. The tries last longer than a leader election, because the batches are usually harmless: just the marker of a
+	// transaction that a failback has ended.
 	directTries = 3
 )
 
@@ -64,8 +65,9 @@ func (i *incidents) times() (direct, removed time.Time) {
 type directWatcher struct {
 	*Engine   // any of the watched engines; they share their connections
 	cursors   map[*Engine]*active.Cursor
-	unwatched map[*Partition]struct{}              // partitions that may be copying, and are in no fetch session
-	read      map[*Partition]pipeline.ForeignRange // the range after each partition's last mirrored batch that was already read
+	unwatched map[*Partition]struct{} // partitions that may be copying, and are in no fetch session
+	// read holds, for each partition, the range of other writers' batches after the last mirrored batch that has already been read.
+	read      map[*Partition]pipeline.ForeignRange
 	unread    map[*Partition]unreadRange
 	sessionOf map[*Partition]*brokerSession
 	brokers   map[string]*brokerSession // by address
@@ -84,8 +86,8 @@ type brokerSession struct {
 }
 
 // WatchDirect polls the destination for leader changes and for writes that have bypassed the proxy, until ctx ends. refresh is the mirror's
-// refresh interval. The same fetch sessions also cover the engines in beside, which share e's connections.
-func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside ...*Engine) {
+// refresh interval. The same fetch sessions also cover the engines in others, which share e's connections.
+func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, others ...*Engine) {
 	w := &directWatcher{
 		Engine:    e,
 		cursors:   map[*Engine]*active.Cursor{e: new(active.Cursor)},
@@ -95,17 +97,17 @@ func (e *Engine) WatchDirect(ctx context.Context, refresh time.Duration, beside 
 		sessionOf: map[*Partition]*brokerSession{},
 		brokers:   map[string]*brokerSession{},
 	}
-	for _, other := range beside {
+	for _, other := range others {
 		w.cursors[other] = new(active.Cursor)
 	}
 	for every := min(directPollInterval, max(refresh, time.Second)); backoff.Sleep(ctx, every); {
 		w.collectChanges()
 		w.planRequests(ctx, time.Now().Add(-every))
-		var asking sync.WaitGroup
+		var fetches sync.WaitGroup
 		for addr, b := range w.brokers {
-			asking.Go(func() { b.fetch(ctx, e, addr) })
+			fetches.Go(func() { b.fetch(ctx, e, addr) })
 		}
-		asking.Wait()
+		fetches.Wait()
 		for addr, b := range w.brokers {
 			w.handleResponse(ctx, b)
 			if len(b.watched) == 0 && !e.isDestBroker(addr) {
@@ -258,7 +260,8 @@ func (w *directWatcher) inspectForeignRange(ctx context.Context, p *Partition, d
 		w.RefreshDest()
 		return false
 	}
-	p.reportDirectWrite() // a needless alarm is better than a missed one
+	// The batches could not be read, so they are reported as a client's write. A needless alarm is better than a missed one.
+	p.reportDirectWrite()
 	return true
 }
 

@@ -91,17 +91,17 @@ func (s *fakeStore) Note(subject, id string) *ledger.Note {
 	return nil
 }
 
-func (s *fakeStore) Clients(string) ledger.ClientLocation {
+func (s *fakeStore) ClientLocation(string) ledger.ClientLocation {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.switched.ClientLocation()
 }
 
 func (s *fakeStore) Put(ctx context.Context, r *ledger.PartitionState) error {
-	return s.PutNoted(ctx, r, nil)
+	return s.PutWithNotes(ctx, r, nil)
 }
 
-func (s *fakeStore) PutNoted(_ context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
+func (s *fakeStore) PutWithNotes(_ context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
 	s.mu.Lock()
 	onPut := s.onPut
 	s.mu.Unlock()

@@ -52,7 +52,7 @@ func (p *running) next() job {
 }
 
 // storeEpoch adds the leader epoch of the next queued batch to the leader epoch history in the ledger. This happens before any batch of
-// that epoch is appended. The same write raises the leader epoch that clients see, if necessary, so that it is at least the batch's epoch.
+// that epoch is appended. If necessary, the same write raises the leader epoch that clients see to at least the batch's epoch.
 func (p *running) storeEpoch(ctx context.Context) error {
 	p.mu.Lock()
 	next := p.pipe.Needs().Epoch

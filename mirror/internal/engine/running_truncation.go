@@ -21,7 +21,8 @@ func (p *running) checkSource(ctx context.Context) error {
 	t := now.Tail
 	l := p.rec.Work()
 	src := p.src
-	// The copy may keep records for groups that the source has deleted. These records can't be compared.
+	// The source may have deleted records that the copy still keeps because groups need them. These records can't be compared with the
+	// source's.
 	deleted := min(now.SourceStart, t.Position)
 	p.mu.Unlock()
 	if a == nil { // The destination's leader has changed since this job was chosen (setDest), so a recovery comes first.
@@ -96,14 +97,14 @@ func (p *running) queryTruncation(ctx context.Context, c *kconn.Conn, x *epoch.T
 	}
 }
 
-// applyTruncation carries out the decision in step. under is the leader epoch of the source broker that responded.
-func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, step epoch.TruncStep, t destlog.Tail, under int32) error {
+// applyTruncation carries out the decision in step. sourceEpoch is the leader epoch of the source broker that responded.
+func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, step epoch.TruncStep, t destlog.Tail, sourceEpoch int32) error {
 	if step.Do != epoch.TruncGoOn {
 		p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 	}
 	switch step.Do {
 	case epoch.TruncGoOn:
-		p.pipe.Advance(pipeline.Done{Checked: a, CheckedEpoch: under})
+		p.pipe.Advance(pipeline.Done{Checked: a, CheckedEpoch: sourceEpoch})
 		return nil
 	case epoch.TruncCut:
 		// The truncation removes no visible record, so it doesn't count as an unclean leader election. It can occur when compaction has

@@ -20,9 +20,9 @@ import (
 // acceptLossTTL is how long an operator's permission to follow such a loss is valid.
 const acceptLossTTL = 10 * time.Minute
 
-// isMassTruncation reports whether a truncation removes more than a normal unclean leader election would, in which the new leader was
-// merely lagging. That is the case if it removes a whole log, or most of a long log. visible is the number of offsets in the log, and lost
-// is the number that the truncation removes. The minimum values keep an ordinary election on a short log from failing the partition.
+// isMassTruncation reports whether a truncation removes a whole log, or most of a long log. That is more than a normal unclean leader
+// election removes, in which the new leader was merely lagging. visible is the number of offsets in the log, and lost is the number that
+// the truncation removes. The minimum values keep an ordinary election on a short log from failing the partition.
 func isMassTruncation(lost, visible int64) bool {
 	wholeLog := lost >= visible && lost >= 10
 	mostOfLongLog := 2*lost > visible && lost >= 10_000

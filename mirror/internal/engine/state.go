@@ -132,11 +132,11 @@ func (p *Partition) dueJob() job {
 	return needs.Chore
 }
 
-// enter puts the partition into the state that its ledger entry names. If a recovery follows and opens a new generation, why is the cause
-// that the metrics show. The caller holds mu.
+// enter puts the partition into the state that its ledger entry names. If a recovery follows, why is the cause that the metric
+// generations_total shows for it. The caller holds mu.
 func (p *Partition) enter(why string) {
 	if is[closed](p.state) {
-		return // the partition's next owner acts on the ledger entry
+		return // The next instance that mirrors the partition will enter the state.
 	}
 	p.pipe.Halt() // the states stopping and pausing wait for the write in flight
 	copies := true

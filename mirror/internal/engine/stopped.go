@@ -36,7 +36,8 @@ func (p *Partition) enterStopped() {
 	p.shared.Retract()
 }
 
-// asStopped returns the stopped value on which a pending failback is checked, even if p.state is another state. The caller holds mu.
+// asStopped returns a state object of the type stopped, whose methods check a pending failback. It does so even if the partition is in
+// another state. The caller holds mu.
 func (p *Partition) asStopped() *stopped {
 	switch s := p.state.(type) {
 	case *stopped:
@@ -63,9 +64,9 @@ func (p *stopped) next() job {
 	return nil
 }
 
-// checkAfterElection checks a STOPPED log after a leader election on the destination. If the destination has lost records below the offset
-// at which clients' writes began, a new span, or range of the log, is opened for clients' writes (H4, F5). Clients get retriable errors
-// until the result of the check is in the ledger.
+// checkAfterElection checks a STOPPED log after a leader election on the destination. The destination may have lost records below the
+// offset at which clients' writes began. A new such offset is then stored in the ledger (H4, F5). Clients get retriable errors until the
+// result of the check is in the ledger.
 func (p *stopped) checkAfterElection(ctx context.Context) error {
 	p.mu.Lock()
 	p.reload()
@@ -168,11 +169,11 @@ func (p *stopped) checkFailback(ctx context.Context, discard bool) (refused stri
 				return problem.Say("the source has deleted this topic and created it again, so the old records exist only here: %s drops them",
 					problem.Run("failback --topic", p.topic, "--discard-local")).Words, nil
 			}
-			native, err := p.dest.HasClientRecords(ctx, rec, dst)
+			hasClientRecords, err := p.dest.HasClientRecords(ctx, rec, dst)
 			if err != nil {
 				return "", failbackWaits(err)
 			}
-			al.Local = &epoch.LocalLog{LiveNative: native}
+			al.Local = &epoch.LocalLog{LiveNative: hasClientRecords}
 		case epoch.AlignFail:
 			if step.Retry {
 				return "", failbackWaits(errors.New(step.Why))
@@ -222,8 +223,8 @@ func (p *stopped) detachRefusal(discard bool) string {
 	return s.FailbackRefusal(p.topic, p.partition, discard)
 }
 
-// mayDiscardLog reports whether a failback may truncate the whole log, in case no failover has stored a point up to which the two logs
-// agree. Two conditions must be met:
+// mayDiscardLog reports whether a failback may truncate the whole log. The question arises if no failover has stored a point up to which
+// the two clusters' logs agree. Two conditions must be met:
 //   - One of the two logs is a copy of the other. The point is then missing only because the copy was empty at its failover.
 //   - The clients have left this cluster without the state FENCED, as in `switch --lost`.
 //
@@ -238,5 +239,5 @@ func (p *Partition) mayDiscardLog(rec *ledger.PartitionState, theirs *epoch.Sour
 	case topicRecreated(rec, source, id):
 		return false // The source has created the topic again, so the old records exist only on this cluster.
 	}
-	return p.eng.store.Clients(rec.Mirror).Unfenced
+	return p.eng.store.ClientLocation(rec.Mirror).Unfenced
 }

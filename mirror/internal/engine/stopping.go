@@ -50,7 +50,8 @@ type stopping struct {
 	stateUnwritten bool     // the ledger doesn't say STOPPING yet
 
 	stranded epochrewrite.Rewriter
-	// rewrittenTail is the end of the batches that this failover has written again. If it is set, the pipeline's tail is outdated.
+	// rewrittenTail is the end of the batches that this failover has written again. If it is set, the log end that the pipeline remembers
+	// is outdated.
 	rewrittenTail *destlog.Tail
 
 	groupsNotes   []*ledger.Note // ledger notes from the last group sync, to be written with STOPPED
@@ -69,8 +70,8 @@ type producersNoteInputs struct {
 
 func (p *stopping) next() job { return p.step }
 
-// step performs one step of STOPPING. After a crash, the partition's next owner starts over from the state in the ledger. No step depends
-// on a response from the source.
+// step performs one step of STOPPING. After a crash, the instance that takes the partition over starts again from the state in the ledger.
+// No step depends on a response from the source.
 func (p *stopping) step(ctx context.Context) error {
 	if !p.awaitInFlight(ctx, p.since) {
 		return nil // A write is still in flight, and could be appended after the log end that the failover reads.
@@ -88,7 +89,8 @@ func (p *stopping) step(ctx context.Context) error {
 		away := epochstate.BookOf(rec, "").BeforeCut() && p.isLostSourceSwitch(p.eng.Store.Partition(p.topic, p.partition).Mark())
 		p.st = &epoch.Stop{BumpStep: p.failoverEpochRaise(away), Away: away, Quiet: true, Compacted: p.compacted, Window: true, Bare: true}
 		if rec.Shadow != nil && !rec.Shadow.Local {
-			// The transaction buffer belongs to the rebuild, which the failover abandons.
+			// Drop the records that wait behind open transactions. They were fetched for the rebuild of a compacted log, and the failover
+			// abandons that rebuild.
 			p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 		}
 		p.shared.Retract()
@@ -163,7 +165,7 @@ func (p *stopping) step(ctx context.Context) error {
 // their epoch by one step, which this cluster may never have seen. The caller holds mu.
 func (p *Partition) failoverEpochRaise(away bool) int32 {
 	step := p.eng.Tuning.BumpStep
-	c := p.eng.store.Clients(p.rec.Mirror)
+	c := p.eng.store.ClientLocation(p.rec.Mirror)
 	seen := max(p.src.Epoch, p.rec.Log.Chain.Newest()) + c.EpochRaise
 	shown := p.rec.Log.Shown(p.dst.Epoch)
 	switch open := p.rec.Log.Open(); {
@@ -192,7 +194,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 	l := &rec.Log
 	p.mu.Lock()
 	m := p.ownWrites()
-	awaits := p.uncopiedEnd
+	uncopiedEnd := p.uncopiedEnd
 	p.mu.Unlock()
 	if m.Unsure >= m.Tail.P {
 		// A write whose response was lost is kept if it is in the log. Consumers have seen the write, and the source may no longer be
@@ -200,7 +202,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 		m.Unsure = -1
 	}
 	if p.rewrittenTail != nil && l.HasGeneration(p.rewrittenTail.Gen) {
-		// This failover has written batches again (H31), so the pipeline's tail is outdated.
+		// This failover has written batches again (H31), so the log end that the pipeline remembers is outdated.
 		m = destlog.WriteHistory{Known: true, Tail: *p.rewrittenTail, Unsure: -1}
 	}
 
@@ -233,8 +235,8 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 				if err != nil {
 					return err
 				}
-				if awaits > r.Recovered.Position {
-					// This instance has earlier seen a hidden batch whose records were not mirrored again.
+				if uncopiedEnd > r.Recovered.Position {
+					// This instance has found a hidden batch earlier in the log, and has not yet mirrored that batch's records again.
 					r.Recovered.Dead.SameAhead++
 				}
 			}
@@ -254,7 +256,7 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 
 	read := st.Read
 	st.Read = nil
-	kept, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
+	rewritten, err := p.rewriteStranded(ctx, &p.stranded, rec, epochrewrite.LogState{
 		Log:        l,
 		Leader:     dst,
 		Ends:       ph,
@@ -262,10 +264,10 @@ func (p *stopping) readLog(ctx context.Context, st *epoch.Stop, rec *ledger.Part
 		Checkpoint: cp,
 		Written:    m,
 	})
-	if kept != nil {
-		p.rewrittenTail = &kept.Tail
+	if rewritten != nil {
+		p.rewrittenTail = &rewritten.Tail
 		return p.put(ctx, func(r *ledger.PartitionState) {
-			epochstate.SetBook(r, epochstate.Truncated(epochstate.BookOf(rec, ""), l, kept.Log))
+			epochstate.SetBook(r, epochstate.Truncated(epochstate.BookOf(rec, ""), l, rewritten.Log))
 		})
 	}
 	if err == nil {
@@ -299,7 +301,7 @@ func (p *stopping) confirmLogEnd(ctx context.Context, st *epoch.Stop, dst conns.
 
 // failoverEnd returns the first source offset that the copy lacks after the failover.
 func failoverEnd(step epoch.StopStep, st *epoch.Stop) int64 {
-	if step.Pair.LMO < 0 || st.Away { // in these cases, step.Pair doesn't describe this failover
+	if step.Pair.LMO < 0 || st.Away { // In these cases, the last mirrored offset in step.Pair doesn't describe this failover.
 		return step.Book.Log.Open().VStart
 	}
 	return step.Pair.LMO
@@ -313,23 +315,23 @@ func (p *stopping) prepareProducersNote(ctx context.Context, step epoch.StopStep
 		p.noteInputs = producersNoteInputs{}
 		return nil
 	}
-	basis := producersNoteInputs{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, failoverEnd(step, st)}
-	if basis == p.noteInputs {
+	inputs := producersNoteInputs{st.Opened, step.Book.Self.Lineage, step.Book.Log.LastGen, failoverEnd(step, st)}
+	if inputs == p.noteInputs {
 		return nil
 	}
 	p.loadJournalHeaders()
-	note, err := p.eng.NoteProducers(ctx, partkey.Of(p.topic, p.partition), &p.producers, step.Book, basis.end)
+	note, err := p.eng.NoteProducers(ctx, partkey.Of(p.topic, p.partition), &p.producers, step.Book, inputs.end)
 	if err != nil {
 		return fmt.Errorf("note the source's producers: %w", err)
 	}
 	p.producersNote = note
-	p.noteInputs = basis
+	p.noteInputs = inputs
 	return nil
 }
 
 // putWithNotes writes r to the ledger, in one transaction with the notes about the producers and the groups.
 func (p *stopping) putWithNotes(ctx context.Context, r *ledger.PartitionState) error {
-	return p.eng.store.PutNoted(ctx, r, append([]*ledger.Note{p.producersNote}, p.groupsNotes...)...)
+	return p.eng.store.PutWithNotes(ctx, r, append([]*ledger.Note{p.producersNote}, p.groupsNotes...)...)
 }
 
 // writeStopped makes the partition STOPPED with one ledger write. Besides the state, the write contains the last mirrored epoch and offset,

@@ -25,7 +25,7 @@ import (
 // record (H1). The source may be lost by then. So the failover rebuilds the log from the destination's own records. This local copy appends
 // the visible records, with their offsets and leader epochs, to the end of the broker's log.
 
-// beginLocalCopy begins the local copy with one ledger write. The state stays STOPPING.
+// beginLocalCopy stores in the ledger that the failover begins to append a compacted log's visible records again. The state stays STOPPING.
 func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.PartitionState, dst conns.Leader) error {
 	read := st.Read
 	st.Read = nil
@@ -47,16 +47,16 @@ func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoc
 			}
 		}
 		gen, err := b.NextGeneration(-1)
-		cut := epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}
+		truncation := epoch.CutTo{T: step.T, VEnd: read.Recovered.VEnd, PEnd: ph.End, PEpoch: dst.Epoch, Gen: gen}
 		switch {
 		case err != nil:
 		case b.Shadow == nil:
-			b, err = b.Cut(cut)
+			b, err = b.Cut(truncation)
 		default:
-			// A rebuild from the source was under way. The local copy must not use that rebuild's batches as spares, because they may
-			// contain deleted keys.
-			cut.T = b.Log.Open().VStart
-			b, err = b.ViewLost(cut)
+			// The log was being copied again from the source. The local copy must not take records from the batches of that unfinished
+			// copy, because they may contain deleted keys.
+			truncation.T = b.Log.Open().VStart
+			b, err = b.ViewLost(truncation)
 		}
 		if err != nil {
 			return fault.New(fault.Ledger, "%w", err)
@@ -74,8 +74,8 @@ func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoc
 	return p.put(ctx, func(r *ledger.PartitionState) { epochstate.SetBook(r, b) })
 }
 
-// runLocalCopy appends the visible records to the log again, and then makes clients read the new copy. After a crash, the partition's next
-// owner continues at the end of the unfinished copy, in a new generation.
+// runLocalCopy appends the visible records to the log again, and then makes clients read the new copy. After a crash, the instance that
+// takes the partition over continues at the end of the unfinished copy, with a new generation number in its batches.
 func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.Leader) error {
 	cleanerMayRun, err := p.suspendCleanerForCopy(ctx)
 	if err != nil {
@@ -87,7 +87,9 @@ func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.L
 	var end int64
 	err = p.eng.dst.WithUnlimited(ctx, dst.Addr, func(c *kconn.Conn) (err error) {
 		p.mu.Lock()
-		rec := p.rec // On a retry, rec has the generation of the previous try, whose last write may still arrive.
+		// On a retry, rec has the generation number that the previous try put into its batches. The last write of that try may still
+		// arrive.
+		rec := p.rec
 		p.mu.Unlock()
 		x := &localCopy{p: p.Partition, c: c, dst: dst, cleanerMayRun: cleanerMayRun, suspendedAt: time.Now()}
 		x.rec, err = p.resumeLocalCopy(ctx, c, rec, dst, x)
@@ -128,8 +130,9 @@ func (p *stopping) runLocalCopy(ctx context.Context, st *epoch.Stop, dst conns.L
 	return nil
 }
 
-// withTrailingHole makes b cover the hole that transaction markers have left at the end of a local copy. It opens an empty span, or range
-// of the log, at position. No checkpoint includes the hole any more, so the next reading of the log would otherwise end before the hole.
+// withTrailingHole extends the log in b over the hole that transaction markers have left at the end of a local copy. It does so by opening
+// an empty span, or range of the log, at position. No checkpoint in the ledger includes the hole any more, so the log would otherwise seem
+// to end before the hole.
 func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.Book, error) {
 	gen, err := b.NextGeneration(-1)
 	if err != nil {
@@ -142,9 +145,9 @@ func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.B
 	return b.WithWork(l), nil
 }
 
-// resumeLocalCopy opens a new generation at the end of the local copy, so that a delayed write of an earlier try stays hidden. If such a
-// write has already been appended after the record that it duplicates, the copy starts over. Otherwise the hidden record would remain the
-// latest of its key.
+// resumeLocalCopy prepares to continue a local copy with a new generation number in its batches, so that a delayed write of an earlier try
+// stays hidden. If such a write has already been appended after the record that it duplicates, the copy starts over. Otherwise the hidden
+// record would remain the latest of its key.
 func (p *stopping) resumeLocalCopy(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
 	b := epochstate.BookOf(rec, "")
 	work := b.Work()

@@ -53,8 +53,8 @@ func (x *localCopy) findSpares(ctx context.Context) error {
 		})
 }
 
-// readSpares fetches once at the broker's offset from, and returns the spares in the response by their broker offsets. It implements
-// [spares.ReadFunc].
+// readSpares sends one Fetch request at the broker's offset from. It returns the hidden batches in the response that repeat visible
+// records, by their broker offsets. It implements [spares.ReadFunc].
 func (x *localCopy) readSpares(ctx context.Context, r *batchRestorer, from int64) (map[int64]protocol.Batch, error) {
 	a, err := conns.FetchOnce(ctx, x.c, x.dst.Target(x.p.topic, x.p.partition), from, 1<<20, 0)
 	if err != nil {

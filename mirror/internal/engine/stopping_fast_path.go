@@ -16,7 +16,7 @@ import (
 // behind an open transaction. A clean partition goes through the same steps as any other, but takes a fast path with two savings (W26):
 //   - Only the log's last batch is read.
 //   - STOPPING gets no ledger write of its own. The next write usually stores STOPPED at once. Until that write, the failover changes
-//     nothing in the log, and the pending command would make the partition's next owner start over.
+//     nothing in the log, so an instance that takes the partition over can start the failover again.
 //
 // If any check fails, the partition writes STOPPING and reads its log as usual.
 
@@ -45,8 +45,8 @@ func (p *Partition) cleanEnd() cleanEnd {
 	return cleanEnd{p.rec.StateEpoch, p.dst, s.Tail, s.Expected, s.TxnBuffer.Open}
 }
 
-// endsAtTail reports whether the log is known to end at the pipeline's tail, and nothing waits to be written. The tail is the last write
-// that the broker has acknowledged. The caller holds mu.
+// endsAtTail reports whether the log is known to end with the last write that the broker has acknowledged, and nothing waits to be written.
+// The caller holds mu.
 func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 	switch open := p.rec.Log.Open(); {
 	case p.rec.State != epoch.StateMirroring && p.rec.State != epoch.StateStopping:
@@ -67,7 +67,7 @@ func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 		return false // Batches are queued or in flight, or the transaction buffer still has records or an open transaction.
 	case s.Uninspected != nil:
 		return false // Somebody else has written to this compacted log, and those batches have not been inspected.
-	case p.pipe.Written().Unsure >= 0:
+	case p.pipe.WriteHistory().Unsure >= 0:
 		return false // The outcome of a write is unknown.
 	case p.pipe.Needs().Err != nil:
 		return false // The partition is about to fail.
@@ -78,7 +78,7 @@ func (p *Partition) endsAtTail(s *pipeline.Snapshot) bool {
 // tryFastFailover begins a switch's failover without a ledger write, if the partition can take the fast path. It reports whether it has
 // done so. The caller holds mu.
 func (p *Partition) tryFastFailover(cmd *ledger.Command) bool {
-	// v is the result of catching up with the source, which comes before a failover.
+	// v is the result of waiting for the copy to catch up with the source before the failover.
 	v := p.probe.permit
 	if cmd == nil || cmd.Desired != epoch.StateStopped || cmd.By.Mark == 0 {
 		// There is no failover command, or the command is an operator's. Only a switch's commands have a switch sequence number.
@@ -162,8 +162,8 @@ func (p *Partition) checkStableEnd(ctx context.Context, at cleanEnd) error {
 	return err
 }
 
-// readClean does the work of readLog and confirmLogEnd for a log that is expected to end at at. It returns errNotClean if the log ends
-// elsewhere.
+// readClean does the work of readLog and confirmLogEnd for a log whose expected end is given in the parameter at. It returns errNotClean if
+// the log ends elsewhere.
 func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_ *cleanReading, err error) {
 	if err := p.checkStableEnd(ctx, at); err != nil {
 		return nil, err
@@ -213,8 +213,8 @@ func (p *Partition) readClean(ctx context.Context, at cleanEnd, l *epoch.Log) (_
 	})
 }
 
-// endsInOpenGeneration reports whether the broker's log ends with the last acknowledged write, and whether that write belongs to the
-// current generation. The mirror begins a new generation of batches when it recovers or truncates the log.
+// endsInOpenGeneration reports whether the broker's log ends with the last acknowledged write, and whether that write has the current
+// generation number. The mirror gives its batches a new generation number when it recovers or truncates the log.
 func (at cleanEnd) endsInOpenGeneration(l *epoch.Log) bool {
 	return at.tail.Gen == l.Open().Gen && at.tail.P == at.end
 }

@@ -18,8 +18,9 @@ import (
 )
 
 // The transaction buffer holds the fetched records that wait behind an open transaction of the source. A failover appends the buffer's
-// committed records, and leaves out the open transactions (R5). The batches get a new generation number that the ledger doesn't make
-// visible yet. So clients see all of the records with the ledger write that stores STOPPED, and none of them after a crash.
+// committed records, and leaves out the open transactions (R5). The batches get a new generation number, and stay hidden until the ledger
+// names that generation. That happens in the ledger write that stores STOPPED. So clients see all of the records at once, or none of them
+// after a crash.
 
 // appendTxnBuffer appends the committed records of the transaction buffer to the log, and updates st.Read with the new end. After an error,
 // st.Read is nil, so the log is read again.
@@ -42,8 +43,8 @@ func (p *stopping) appendTxnBuffer(ctx context.Context, st *epoch.Stop, rec *led
 		}
 	}
 
-	// End the destination's open transactions first. The appended records can't become visible behind an open transaction, which would
-	// block their consumers (H9). Each retry would then append the buffer again.
+	// End the destination's open transactions first, because they would block the consumers of the appended records (H9). The failover
+	// can't make the records visible while such a transaction is open, so each retry would append the buffer again.
 	stable, err := p.eng.ends.dst.StableOffset(ctx, dst.Addr, p.topic, p.partition, dst.Epoch)
 	if err != nil {
 		return err
@@ -119,7 +120,8 @@ type txnBufferAppender struct {
 	recoder   *protocol.Recoder
 }
 
-// begin reserves a generation number in the ledger, so that a later try can't mistake this try's batches for its own.
+// begin reserves a generation number in the ledger, which marks the batches of this try. A later try then can't mistake these batches for
+// its own.
 func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionState, read *epoch.StopReading, from int64) error {
 	gen, err := rec.Log.NextGeneration(nil)
 	if err == nil {
@@ -128,8 +130,8 @@ func (x *txnBufferAppender) begin(ctx context.Context, rec *ledger.PartitionStat
 	if err != nil {
 		return fault.New(fault.Ledger, "%w", err)
 	}
-	// If the new span replaces an empty span, it begins below the offset from. The leader epochs of the transaction markers in between must
-	// stay in the history.
+	// If the new span, or range of the log, replaces an empty span, it begins below the offset from. The leader epochs of the transaction
+	// markers in between must stay in the leader epoch history.
 	x.log.Chain = rec.Log.Chain.Truncate(from)
 	vStart := x.log.Open().VStart
 	x.walk = chunks.Cursor{Position: from, Floor: max(vStart, read.Recovered.VEnd), Epoch: x.log.Chain.Newest()}
@@ -231,9 +233,10 @@ func (x *txnBufferAppender) flush(ctx context.Context) error {
 	return nil
 }
 
-// withVisibleEnd returns l with the broker's offset p stored as the end of the visible batches in the second-last span. That span is the
-// range of mirrored batches that the failover has closed. The proxy uses the stored end to find out whether hidden batches follow, and so
-// whether the topic may become compacted (M17). Readers skip the rest of the span, so p must lie within that span.
+// withVisibleEnd returns l with the broker's offset p stored as the end of the visible batches in the second-last span. A span is a range
+// of the log, and the second-last span has the mirrored batches from before the failover. The proxy uses the stored end to find out whether
+// hidden batches follow, and so whether the topic may become compacted (M17). Readers skip the rest of the span, so p must lie within that
+// span.
 func withVisibleEnd(l *epoch.Log, p int64) *epoch.Log {
 	switch n := len(l.Spans); {
 	case n < 2 || l.Spans[n-2].Kind != epoch.Mirrored:

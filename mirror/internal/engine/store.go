@@ -12,18 +12,18 @@ import (
 type extendedStore interface {
 	Store
 	ledger.Notes
-	// PutNoted is like Put, but also writes the non-nil notes in the same ledger transaction.
-	PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error
+	// PutWithNotes is like Put, but also writes the non-nil notes in the same ledger transaction.
+	PutWithNotes(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error
 	// HasOlderInstance reports whether any running instance is too old to read the ledger's newest format.
 	HasOlderInstance() bool
-	Clients(mirror string) ledger.ClientLocation
+	ClientLocation(mirror string) ledger.ClientLocation
 }
 
 var _ extendedStore = (*ownership.Store)(nil)
 
 func extendStore(s Store) extendedStore {
-	if whole, ok := s.(extendedStore); ok {
-		return whole
+	if extended, ok := s.(extendedStore); ok {
+		return extended
 	}
 	return storeAdapter{s}
 }
@@ -32,7 +32,7 @@ func extendStore(s Store) extendedStore {
 // partitions' states, and reports that there is no older instance and no switch.
 type storeAdapter struct{ Store }
 
-func (s storeAdapter) PutNoted(ctx context.Context, r *ledger.PartitionState, _ ...*ledger.Note) error {
+func (s storeAdapter) PutWithNotes(ctx context.Context, r *ledger.PartitionState, _ ...*ledger.Note) error {
 	return s.Put(ctx, r)
 }
 
@@ -40,4 +40,4 @@ func (storeAdapter) HasOlderInstance() bool { return false }
 
 func (storeAdapter) Note(_, _ string) *ledger.Note { return nil }
 
-func (storeAdapter) Clients(string) ledger.ClientLocation { return ledger.ClientLocation{} }
+func (storeAdapter) ClientLocation(string) ledger.ClientLocation { return ledger.ClientLocation{} }

@@ -40,7 +40,7 @@ func TestABareStoreGetsTheRecordWithoutItsNote(t *testing.T) {
 		b.stop()
 		bare, next := extendStore(struct{ Store }{b.store}), *b.rec()
 		next.StateEpoch++
-		require.NoError(t, bare.PutNoted(t.Context(), &next, &ledger.Note{}))
+		require.NoError(t, bare.PutWithNotes(t.Context(), &next, &ledger.Note{}))
 		require.Equal(t, next.StateEpoch, b.rec().StateEpoch)
 		require.Empty(t, b.store.notes)
 	})

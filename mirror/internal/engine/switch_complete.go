@@ -13,17 +13,17 @@ import (
 // A switch stores a failover command for each partition in advance, the prepared failover. The switch's decision is the moment from which
 // the clients use the destination for good. Most partitions fail over only after the decision, which keeps the clients' wait short.
 
-// caughtUp is the state of a partition whose copy is complete for a switch, and that waits to fail over until the switch has moved the
-// clients. Copying is halted, so no later change on the source reaches the log (W35). The ledger still says MIRRORING, and has the switch's
-// failover command.
+// caughtUp is the state of a partition whose copy is complete for a switch. The partition waits until the switch has moved the clients, and
+// fails over only then. Copying is halted, so no later change on the source reaches the log (W35). The ledger still says MIRRORING, and has
+// the switch's failover command.
 type caughtUp struct {
 	*Partition
 	seq   int64 // the sequence number of the failover command
 	since time.Time
 }
 
-// next returns a job that resumes mirroring if another command has replaced the prepared failover. Otherwise it returns nil. The caller
-// holds mu.
+// next returns a job that resumes mirroring if another command has replaced the switch's failover command. Otherwise it returns nil. The
+// caller holds mu.
 func (p *caughtUp) next() job {
 	if cmd := p.pendingCommand(); cmd != nil && cmd.Seq == p.seq {
 		return nil
@@ -38,8 +38,9 @@ func (p *caughtUp) next() job {
 	}
 }
 
-// HaltIfCaughtUp halts a partition that has a prepared failover, if the copy has reached the source's end, and enters the state caughtUp. d
-// contains the source's end offsets, which the switch has read while clients wait, unless the source is lost.
+// HaltIfCaughtUp halts the partition and enters the state caughtUp, if the copy has reached the source's end. A switch must have stored a
+// failover command for the partition in advance. Unless the source is lost, d contains the source's end offsets, which the switch has read
+// while clients wait.
 //
 // done reports that the partition was halted. If done is false, soon reports whether a later call may succeed. A partition that never
 // becomes caughtUp fails over before the switch moves the clients.
@@ -64,8 +65,8 @@ func (p *Partition) HaltIfCaughtUp(d *completenote.SourceEnds, v failover.Permit
 		// of these records are kept, so the log's end is not known yet.
 		return false, false
 	case p.protected(), p.eng.Journal != nil && p.eng.Journal.Decides():
-		// zero_loss protects the partition, or protects transactions. The report of what was kept must be ready before the clients move,
-		// and that report needs the failover.
+		// zero_loss protects the partition, or protects transactions. Before the clients move, zero_loss must report which records were
+		// kept. That report is possible only after the failover.
 		return false, false
 	}
 
@@ -112,13 +113,15 @@ func (p *Partition) mayHaltForSwitch() bool {
 	if !is[running](p.state) {
 		return false // The partition isn't copying, so the end of its log may be uncertain.
 	}
-	// A compacted partition needs repair if it is being copied again (Shadow), if its log cleaner is suspended for such a copy (Cleaner),
-	// or if an earlier failover has left it without values that the source has (Lacks).
+	// A compacted partition needs repair in three cases:
+	//   - It is being copied again (Shadow).
+	//   - Its log cleaner is suspended for such a copy (Cleaner).
+	//   - An earlier failover has left it without values that the source has (Lacks).
 	return p.rec.Shadow == nil && p.rec.Cleaner == nil && !p.rec.Lacks
 }
 
-// ReadyForSwitch reports whether a switch has no work to do for the partition before it moves the clients. The result assumes that the
-// source's log ends at the offset up to which the ledger says that the partition is copied. HaltIfCaughtUp would then succeed at once.
+// ReadyForSwitch reports whether a switch can move the clients without first doing any work for this partition. It assumes that the
+// source's log ends at the last mirrored position that is stored in the ledger. HaltIfCaughtUp would then succeed at once.
 func (p *Partition) ReadyForSwitch() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -172,7 +175,7 @@ func (p *Partition) SwitchProgress() failover.SwitchProgress {
 	return failover.Stored
 }
 
-// Stop lets a partition carry out its prepared failover now.
+// Stop lets the partition carry out the failover that a switch has stored for it in advance.
 func (p *Partition) Stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -200,35 +203,36 @@ func (p *Partition) CaughtUpBounds() (_ groups.Bounds, ok bool) {
 // only a caughtUp partition may wait, and only until a client needs it. Any other partition must fail over at once, because changes on the
 // source could still reach it. The caller holds mu.
 func (p *Partition) preparedMustWait(cmd *ledger.Command) bool {
-	switch v, role := p.probe.permit, p.eng.store.Clients(p.rec.Mirror).RoleForSeq(cmd.By.Mark); {
+	switch v, role := p.probe.permit, p.eng.store.ClientLocation(p.rec.Mirror).RoleForSeq(cmd.By.Mark); {
 	case v.Seq == cmd.Seq && v.Released:
 		return false
 	case !role.Undecided():
 		return cmd.CatchUp && is[caughtUp](p.state)
 	default:
-		// If the source is lost and this instance's configuration lacks the partition's mirror, the failover doesn't wait, because nothing
-		// would release it.
+		// The failover doesn't wait if the source is lost and this instance's configuration lacks the partition's mirror. Nothing would
+		// ever end the wait in that case.
 		return p.eng.Mirror == p.rec.Mirror || !role.SourceLost()
 	}
 }
 
-// failoverDue reports whether a switch has moved the clients, and the partition's prepared failover has not been done yet. The caller holds
-// mu.
+// failoverDue reports whether a switch has moved the clients, and the partition has yet to carry out that switch's failover command. The
+// caller holds mu.
 func (p *Partition) failoverDue() bool {
 	e := p.eng.Store.Partition(p.topic, p.partition)
-	return e.Prepared() && p.eng.store.Clients(p.rec.Mirror).RoleOf(e).FailoverDue()
+	return e.Prepared() && p.eng.store.ClientLocation(p.rec.Mirror).RoleOf(e).FailoverDue()
 }
 
-// permitDueFailover releases a prepared failover after the switch has moved the clients, and collects the source's end offset for the
-// failover's report. If this instance didn't halt the partition itself, it reads that offset from the ledger. The caller holds mu.
+// permitDueFailover allows the partition to carry out a switch's failover command, once the switch has moved the clients. It also collects
+// the source's end offset for the failover's report. If this instance didn't halt the partition itself, it reads that offset from the
+// ledger. The caller holds mu.
 func (p *Partition) permitDueFailover() {
 	if !p.failoverDue() {
 		return
 	}
 	cmd := p.eng.Store.Partition(p.topic, p.partition).Command
-	// The permit allows the failover, and tells the failover's report whether the copy had caught up. The permit is replaced if it is for
-	// another command. It is also replaced if it has neither the source's end offset nor a reason why that offset is missing, because the
-	// report could then not say that the copy is complete.
+	// The permit allows the failover, and says for the failover's report whether the copy had caught up. The permit is replaced if it is
+	// for another command. It is also replaced if it has neither the source's end offset nor a reason why that offset is missing. With such
+	// a permit, the report could not say that the copy is complete.
 	v := p.probe.permit
 	saysNothing := !v.SourceResponded && v.Why == ""
 	if v.Seq != cmd.Seq || saysNothing {

@@ -21,12 +21,13 @@ type Journal interface {
 	Protects(topic string) bool
 	// Excepts reports whether fronts skip the hold for a protected partition until its copy has caught up.
 	Excepts(k partkey.Key) bool
-	// Claim announces in the journal that this instance has taken the partition over. Whatever former owners write to the journal
-	// afterwards is ignored. promised is the highest offset that they have reported as safe.
+	// Claim announces in the journal that this instance has taken the partition over. Anything that earlier instances write about the
+	// partition afterwards is ignored. promised is the highest offset up to which they have reported that both clusters have the records.
 	Claim(ctx context.Context, k partkey.Key, history string) (token uint64, promised int64, err error)
 	// Voided reports whether the takeover with this token is known to be no longer valid.
 	Voided(k partkey.Key, token uint64) bool
-	// Moved tells the journal that the result of [Partition.Reach] may have advanced. Moved must not call any method of the partition.
+	// Moved tells the journal that the result of [Partition.SafeProgress] may have advanced. Moved must not call any method of the
+	// partition.
 	Moved(*Partition)
 }
 
@@ -38,8 +39,9 @@ type journalTakeover struct {
 	failingSince time.Time // when the unsuccessful tries to announce a takeover began
 }
 
-// takeoverTimeout is how long a recovery or a failover waits for the zero-loss journal. Mirroring without a takeover is safer than not
-// mirroring. If a former owner reports offsets as safe meanwhile, a failover's report detects that.
+// takeoverTimeout is how long a recovery or a failover tries to announce in the zero-loss journal that this instance has taken the
+// partition over. Mirroring without that announcement is safer than not mirroring. If the partition's previous instance meanwhile reports
+// more records as copied, a failover's report detects that.
 const takeoverTimeout = 5 * time.Second
 
 func historyOf(r *ledger.PartitionState) string {
@@ -55,8 +57,9 @@ func (p *Partition) protected() bool {
 	return p.rec.State != epoch.StateStopped && p.eng.Journal.Protects(p.topic)
 }
 
-// updatePriority sets the pipeline's priority according to whether clients wait for the copy. The priority applies even before the takeover
-// is announced in the journal, because clients wait for the takeover too. The caller holds mu.
+// updatePriority sets the pipeline's priority according to whether clients wait for the copy. The priority applies even before this
+// instance has announced in the zero-loss journal that it mirrors the partition, because clients wait for that announcement too. The caller
+// holds mu.
 func (p *Partition) updatePriority() {
 	switch {
 	case p.eng.Journal == nil:
@@ -84,9 +87,10 @@ func (p *Partition) takeoverDue() bool {
 	return p.eng.Journal.Voided(p.Key(), p.takeover.token)
 }
 
-// takeoverComesFirst reports whether the takeover must be announced in the journal before a recovery or a failover reads the log's end.
-// Otherwise a former owner that was only frozen could append a batch after that end. A front would then acknowledge the batch to the
-// producer, although the batch is hidden (Z2). The caller holds mu.
+// takeoverComesFirst reports whether this instance must now announce in the zero-loss journal that it has taken the partition over. The
+// announcement must come before a recovery or a failover reads the log's end. Otherwise the partition's previous instance, if it was only
+// frozen, could append a batch after that end. A front would then acknowledge the batch to the producer, although the batch is hidden (Z2).
+// The caller holds mu.
 func (p *Partition) takeoverComesFirst() bool {
 	readsLog := is[recovering](p.state) || is[stopping](p.state)
 	if !readsLog || !p.takeoverDue() {
@@ -96,8 +100,8 @@ func (p *Partition) takeoverComesFirst() bool {
 	return p.takeover.failingSince.IsZero() || time.Since(p.takeover.failingSince) < takeoverTimeout
 }
 
-// announceTakeover announces in the zero-loss journal that this instance has taken the partition over. The takeover is used only after a
-// ledger write has succeeded too. That write proves that no later owner of the partition had announced a takeover before.
+// announceTakeover announces in the zero-loss journal that this instance has taken the partition over. The announcement is used only after
+// a ledger write has succeeded too. That write proves that the partition had not moved on to yet another instance before the announcement.
 func (p *Partition) announceTakeover(ctx context.Context) error {
 	p.mu.Lock()
 	history := historyOf(p.rec)
@@ -148,8 +152,8 @@ type SafeProgress struct {
 	SourceID ledger.ID // the id of the source topic; zero if the topic has no id
 }
 
-// Reach returns up to which offset both clusters have the partition's records. ok is false if no offset may be reported as safe now.
-func (p *Partition) Reach() (r SafeProgress, ok bool) {
+// SafeProgress returns up to which offset both clusters have the partition's records. ok is false if no such offset may be reported now.
+func (p *Partition) SafeProgress() (r SafeProgress, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.takeover.token == 0 || p.takeover.history != historyOf(p.rec) {
@@ -175,7 +179,7 @@ func (p *Partition) Stalled() bool {
 func (p *Partition) unreachedByClients() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := p.eng.store.Clients(p.rec.Mirror)
+	c := p.eng.store.ClientLocation(p.rec.Mirror)
 	switch {
 	case !p.protected():
 		return false
@@ -190,7 +194,7 @@ func (p *Partition) unreachedByClients() bool {
 		// The clients have left this cluster without the state FENCED, as in `switch --lost`, so some may still write to it.
 		return false
 	}
-	// Attempt is 0 if there has never been a switch. After a switch, an instance that has not read it from the ledger may forward writes
-	// until the instance's lease ends. Its last write may then take some more time to arrive.
+	// Attempt is 0 if there has never been a switch. After a switch, an instance that has not read the switch from the ledger may forward
+	// writes until its lease in the ledger ends. The last of these writes may take some more time to arrive.
 	return c.Attempt == 0 || time.Since(c.Since) > timing.Lease+timing.LateWrite
 }

@@ -12,11 +12,12 @@ type ProducerJournal interface {
 	// Observed tells the journal that [Partition.UnsentHeaders] has new headers to return. Observed must not call any method of the
 	// partition.
 	Observed(*Partition)
-	// Written returns the producers' headers that the partition's owners have written to the journal for the given history of the log.
+	// Written returns the producers' batch headers that any instance has written to the journal for a partition. history identifies the
+	// version of the log, and changes when the log is truncated or replaced.
 	Written(k partkey.Key, history string) producers.Set
 }
 
-// UnsentHeaders returns a journal entry with the producers' batch headers that are not in the journal yet. The entry has no safe offset.
+// UnsentHeaders returns an entry for the zero-loss journal that contains only the producers' batch headers that the journal still lacks.
 // The batches are not written to the destination until [Partition.HeadersStored] is called.
 func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 	p.mu.Lock()
@@ -36,18 +37,19 @@ func (p *Partition) UnsentHeaders() (m zeroloss.Progress, ok bool) {
 // HeadersStored tells the partition that the journal has the headers, so that their batches can be written to the destination.
 func (p *Partition) HeadersStored() {
 	p.producers.StoreSucceeded()
-	p.pipe.Proceed()
+	p.pipe.ResumeWriting()
 }
 
 // HeadersFailed tells the partition that the headers in m could not be written to the journal, so they count as unsent again. If waive is
 // set, batches don't wait for the journal until HeadersStored is next called.
 func (p *Partition) HeadersFailed(m zeroloss.Progress, waive bool) {
 	p.producers.StoreFailed(&m.Headers.HeaderUpdate, waive)
-	p.pipe.Proceed()
+	p.pipe.ResumeWriting()
 }
 
-// loadJournalHeaders adds the producers' headers from the zero-loss journal to the table of producers. It must run before the ledger note
-// about the source's producers is built. The journal was already read to its end when the takeover was announced.
+// loadJournalHeaders adds the producers' batch headers from the zero-loss journal to the table of producers. It must run before the ledger
+// note about the source's producers is built. This instance has already read the journal to its end, when it announced that it had taken
+// the partition over.
 func (p *stopping) loadJournalHeaders() {
 	if p.eng.Journal == nil {
 		return

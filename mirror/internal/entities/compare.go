@@ -17,25 +17,25 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Kind is one kind of client-related config, either group configs or client quotas, with one mirror's settings for it. It compares these
-// configs between the two clusters, and copies them to the destination.
+// Kind compares one kind of config, either group configs or client quotas, between a mirror's two clusters, and copies these configs to the
+// destination. It holds the mirror's settings for that kind.
 type Kind struct {
 	Name lossnote.Kind
 	configAPI
 
 	copies  bool                     // if false, the configs are compared but not copied
-	selects func(entity string) bool // reports whether the mirror covers an entity
+	selects func(entity string) bool // selects reports whether the mirror covers an entity, which is a group or a quota's subject.
 	// skipReason returns why a value of a selected entity is not copied, or nil if the value is copied.
 	skipReason func(entity, key string) *gapReason
-	// keepsExisting makes Lockstep set only keys that the destination doesn't have, and remove its copies when they are no longer selected,
-	// as with ACLs. Otherwise the source's value overwrites the destination's, as with topic configs.
+	// keepsExisting makes Lockstep set only keys that the destination doesn't have. Lockstep then also removes its copies when they are no
+	// longer selected, as with ACLs. If keepsExisting is false, the source's value overwrites the destination's, as with topic configs.
 	keepsExisting bool
-	// addDerived adds to want the further values that the wanted values make necessary. It may be nil.
+	// addDerived adds to want the extra values that the copies require, such as a quota that exempts Lockstep. It may be nil.
 	addDerived func(want, here, ours Values)
 	// rename translates user names to the destination's. It is nil if both clusters use the same names.
-	rename       func(planInput, gapSet) planInput
-	show         func(entity string) string
-	remedySuffix string // remedySuffix is appended to a remedy, and says how to turn the copying off instead.
+	rename         func(planInput, gapSet) planInput
+	describeEntity func(entity string) string
+	remedySuffix   string // remedySuffix is appended to a remedy, and says how to turn the copying off instead.
 }
 
 // refusals holds the errors with which the destination has refused config changes. The keys are the entity (a group or a quota's subject)
@@ -45,8 +45,8 @@ type refusals = map[string]map[string]error
 // configAPI is the set of Kafka admin requests that read and change one kind of config on a cluster. It is implemented for group configs
 // and for client quotas.
 type configAPI interface {
-	// readFromSource returns the values of the selected entities. If most is not 0, it may skip all entities after the first most. known
-	// holds the entities that had values before.
+	// readFromSource returns the values of the selected entities (groups or quota subjects). If most is not 0, it may read only that many
+	// entities, and skip the rest. known holds the entities that had values before.
 	readFromSource(ctx context.Context, cl *kgo.Client, known Values, most int) (readResult, error)
 	// readFromDestination returns at least the values of the entities and keys that occur in the argument some.
 	readFromDestination(ctx context.Context, cl *kgo.Client, some ...Values) (readResult, error)
@@ -67,20 +67,20 @@ type Mirror struct {
 	Name                string
 	Source, Destination *kgo.Client
 	Notes               ledger.Notes // nil if the destination has no ledger
-	// Reverse returns what has been copied in the opposite direction. It is nil if the source has no Lockstep.
-	Reverse func() ReverseCopies
-	Most    int // the maximum number of entities to compare; 0 means all
-	// Waves are the names of the mirror's waves. Earlier releases kept a ledger note for each wave, and a sync merges these notes into the
-	// mirror's note.
+	// Reverse returns the values that the mirror in the opposite direction has copied. It is nil if the source has no Lockstep.
+	Reverse     func() ReverseCopies
+	MaxEntities int // the maximum number of entities to compare; 0 means all
+	// Waves are the names of the mirror's waves. Earlier releases kept a ledger entry for each wave, and a sync merges these entries into
+	// the mirror's entry.
 	Waves []string
-	// Moved reports whether an entity's clients already use the destination. The configs of such an entity are not changed. The ledger note
-	// still lists the values that Lockstep has set for the entity, because the mirror in the opposite direction needs them. Moved may be
-	// nil.
+	// Moved reports whether the clients of an entity (a group or a quota's subject) already use the destination. The configs of such an
+	// entity are not changed. The ledger still lists the values that Lockstep has set for the entity, because the mirror in the opposite
+	// direction needs them. Moved may be nil.
 	Moved func(entity string) bool
 }
 
-// readMemory returns the values that the mirror and its waves have set, according to their notes in the ledger. If the notes disagree about
-// a key, the value that the destination has now is used.
+// readMemory reads from the ledger which values the mirror and its waves have set. If their ledger entries disagree about a key, the entry
+// that matches the destination's current value is used.
 func (k *Kind) readMemory(m Mirror, dstValues Values) (confignote.Entities, error) {
 	all := confignote.Entities{Set: Values{}, Was: Values{}}
 	merge := func(into, from Values) {
@@ -109,7 +109,9 @@ type Diff struct {
 	// InStep is the number of the source's values that the destination has already. Changes is the number of changes to apply.
 	InStep, Changes int
 	Gaps            []Gap
-	Kept            []string // the entities whose copies are kept, because the source has lost many entities at once
+	// Kept lists the entities whose configs stay on the destination although they are gone from the source. That happens when the source
+	// loses many entities at once.
+	Kept []string
 	// NotCompared is true if nothing could be compared. Gaps then contains the reason.
 	NotCompared bool
 
@@ -126,11 +128,11 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		return &Diff{NotCompared: true, Gaps: gapSet{k.unreadableReason(role, err): {"the source's " + string(k.Name)}}.list()}, nil
 	}
 	before, _ := k.readMemory(m, nil) // An error is handled at the second call, below.
-	src, back, err := k.readSource(ctx, m, before.Set)
+	src, reverse, err := k.readSource(ctx, m, before.Set)
 	if err != nil {
 		return notCompared(source, err)
 	}
-	f := planInput{src: src.values, ReverseCopies: back, unknown: map[string]bool{}, moved: map[string]bool{}, keepsLost: func(gone, all int) bool {
+	f := planInput{src: src.values, ReverseCopies: reverse, unknown: map[string]bool{}, moved: map[string]bool{}, keepsLost: func(gone, all int) bool {
 		return lossnote.MustKeep(m.Notes, m.Name, k.Name, gone, all)
 	}}
 	var dst readResult
@@ -161,7 +163,7 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 	p := k.plan(f)
 	for role, r := range map[string]readResult{source: src, destination: dst} {
 		for entity, err := range r.failed {
-			p.gaps.add(k.unreadableReason(role, err), "the configs of "+k.show(entity))
+			p.gaps.add(k.unreadableReason(role, err), "the configs of "+k.describeEntity(entity))
 		}
 	}
 	if len(src.skipped) > 0 {
@@ -178,21 +180,21 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 		d.Changes += len(c.Alter) + len(c.Drop)
 	}
 	for _, entity := range p.kept {
-		d.Kept = append(d.Kept, k.show(entity))
+		d.Kept = append(d.Kept, k.describeEntity(entity))
 	}
 	return d, nil
 }
 
 // readSource reads the source's values, and what the mirror in the opposite direction has copied to the source. It retries if that mirror
 // has changed a copy during the read, because the copy could be mistaken for the source's own value.
-func (k *Kind) readSource(ctx context.Context, m Mirror, known Values) (src readResult, back ReverseCopies, err error) {
+func (k *Kind) readSource(ctx context.Context, m Mirror, known Values) (src readResult, reverse ReverseCopies, err error) {
 	for {
 		if m.Reverse != nil {
-			back = m.Reverse()
+			reverse = m.Reverse()
 		}
-		src, err = k.readFromSource(ctx, m.Source, known, m.Most)
-		if err != nil || m.Reverse == nil || reflect.DeepEqual(back, m.Reverse()) {
-			return src, back, err
+		src, err = k.readFromSource(ctx, m.Source, known, m.MaxEntities)
+		if err != nil || m.Reverse == nil || reflect.DeepEqual(reverse, m.Reverse()) {
+			return src, reverse, err
 		}
 	}
 }
@@ -252,7 +254,7 @@ func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *led
 	if err := w.PutNotes(ctx, d.plan.memory.Notes(m.Notes, string(k.Name), m.Name)...); err != nil {
 		return err
 	}
-	var waveTombstones []*ledger.Note // The waves' notes are deleted only after the mirror's note is stored.
+	var waveTombstones []*ledger.Note // The waves' ledger entries are deleted only after the mirror's entry is stored.
 	for _, wave := range m.Waves {
 		waveTombstones = append(waveTombstones, confignote.Entities{}.Notes(m.Notes, string(k.Name), wave)...)
 	}
@@ -261,7 +263,7 @@ func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *led
 	}
 	refused, err := k.alter(ctx, m.Destination, d.plan.changes, false)
 	for entity, keys := range refused { // One refusal is enough here, because the next comparison reports them all.
-		return fmt.Errorf("the destination refuses configs of %s: %w", k.show(entity), errors.Join(slices.Collect(maps.Values(keys))...))
+		return fmt.Errorf("the destination refuses configs of %s: %w", k.describeEntity(entity), errors.Join(slices.Collect(maps.Values(keys))...))
 	}
 	return err
 }

@@ -153,7 +153,7 @@ func TestOnlyGroupsWithConfigsCostAnything(t *testing.T) {
 		require.EqualValues(t, 2, there.Load())
 		require.EqualValues(t, 2, here.Load())
 
-		r.Most = 1
+		r.MaxEntities = 1
 		require.Equal(t, "1 of the group configs were not compared", r.compare(allGroups()).Gaps[0].Cause)
 	})
 }

@@ -74,7 +74,7 @@ func (g gapSet) list() (out []Gap) {
 
 // describeValue returns the words for one config value of an entity in a message.
 func (k *Kind) describeValue(entity, key, v string) string {
-	return problem.Name(key+"="+v, 200) + " of " + k.show(entity)
+	return problem.Name(key+"="+v, 200) + " of " + k.describeEntity(entity)
 }
 
 // errUnsupported means that a cluster's Kafka release is too old for this kind of config.

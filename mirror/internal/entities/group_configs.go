@@ -31,8 +31,8 @@ func Groups(selects func(group string) bool, keys topicrules.ConfigFilter) *Kind
 			}
 			return &gapReason{cause: "the destination lacks %s", remedy: "select such keys with configs.include and configs.exclude"}
 		},
-		show:         func(group string) string { return "group " + problem.Name(group, 200) },
-		remedySuffix: ", or leave it out with configs.exclude or groups.exclude",
+		describeEntity: func(group string) string { return "group " + problem.Name(group, 200) },
+		remedySuffix:   ", or leave it out with configs.exclude or groups.exclude",
 	}
 }
 

@@ -39,8 +39,8 @@ func (q quotaAPI) toDestinationNames(all Values) (renamed, unmapped Values) {
 	return renamed, unmapped
 }
 
-// rename translates the user names in f to the destination's. It adds a gap to g for the users whose quotas can't be copied because they
-// have no name at the destination.
+// rename translates the user names in f to the destination's. If a user has no name at the destination, the user's quotas can't be copied,
+// and rename reports that in g.
 func (q quotaAPI) rename(f planInput, g gapSet) planInput {
 	var unmapped, orphans Values
 	f.Outdated, _ = q.toDestinationNames(f.Outdated)
@@ -52,9 +52,9 @@ func (q quotaAPI) rename(f planInput, g gapSet) planInput {
 		}, showQuota(entity))
 	}
 
-	// After a failback, the mirror treats the originals of the quotas that were once copied as set by Lockstep. If a user's entry has been
-	// removed from the users file, the mirror must forget that user's originals, because it would otherwise delete them (I40). Without the
-	// entry, a copy can be matched to its original only by an equal value.
+	// This mirror's destination may hold the originals of quotas that the opposite mirror once copied. This mirror treats those originals
+	// as set by Lockstep. If a user has been removed from the users file, the mirror must forget that user's originals, or it would delete
+	// them (I40). Without an entry in the users file, a copy can be matched to its original only by an equal value.
 	f.Copied, orphans = q.toDestinationNames(f.Copied)
 	copies := map[[3]string]bool{}
 	for entity, values := range orphans {

@@ -89,22 +89,22 @@ func (k *Kind) plan(f planInput) *plan {
 	return p
 }
 
-// ownedValues returns the destination's values that are treated as set by Lockstep, which Lockstep may therefore change or remove. After
-// the clients have moved, these include the originals of the values that were once copied from the destination to the source. So changes
-// and removals of the copies are mirrored back too.
+// ownedValues returns the destination's values that are treated as set by Lockstep, and that Lockstep may therefore change or remove. After
+// the clients have moved, these include values that were once copied from the destination to the source. So if such a copy is changed or
+// removed, the same happens to its original.
 func (k *Kind) ownedValues(f planInput) Values {
 	ours := Values{}
 	for entity, values := range f.dst {
 		for key, v := range values {
-			returned := k.followsCopy(&f, entity, key, v)
+			follows := k.followsCopy(&f, entity, key, v)
 			switch {
 			case f.unknown[entity]:
 				// The entity's values could not be read from one cluster, so none of them may be changed.
-			case returned:
+			case follows:
 				ours.Put(entity, key, v) // The value was copied to the source, and changes are now made to that copy.
 			case f.memory.Set.Has(entity, key, v), f.memory.Was.Has(entity, key, v):
-				// According to the ledger, Lockstep has set this value: either most recently (Set), or before a change that may not have
-				// been applied (Was). So nobody else has changed the value since (I40).
+				// According to the ledger, Lockstep has set this value, so nobody else has changed it since (I40). Set has the latest value
+				// that Lockstep wrote. Was has the value before that, in case the latest change was not applied.
 				ours.Put(entity, key, v)
 			}
 		}

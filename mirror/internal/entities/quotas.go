@@ -27,8 +27,8 @@ import (
 type QuotaOptions struct {
 	Copy    bool             // if false, quotas are compared but not copied
 	Exclude []*regexp.Regexp // matches the principals whose quotas are not copied
-	// SourceUser and User are the names of Lockstep's users on the source and on the destination. Sure is true if the destination's brokers
-	// can't map User to a different name.
+	// SourceUser and User are the names of Lockstep's users on the source and on the destination. Sure is true if it is certain that the
+	// destination's brokers know Lockstep by the name User, and don't map it to another name.
 	SourceUser, User string
 	Sure             bool
 }
@@ -86,7 +86,7 @@ func Quotas(o QuotaOptions, n principals.Translator) *Kind {
 	q := quotaAPI{o, n}
 	k := &Kind{
 		Name: lossnote.Quotas, configAPI: q, copies: o.Copy, selects: q.selects, skipReason: q.skipReason, keepsExisting: true, addDerived: q.addExemptions,
-		show: showQuota, remedySuffix: ", or set copy_quotas to never",
+		describeEntity: showQuota, remedySuffix: ", or set copy_quotas to never",
 	}
 	if n.Renames() {
 		k.rename = q.rename
@@ -217,7 +217,7 @@ func anyDenied(refused refusals) bool {
 	return false
 }
 
-// quotaChunk keeps a request below the 10,000 changes that a controller takes.
+// quotaChunk is the maximum number of entities in one request. It keeps a request below the 10,000 changes that Kafka's controller accepts.
 const quotaChunk = 500
 
 // alterQuotas sends the changes to the destination. If a change is refused, all keys of that entity are reported as refused, because

@@ -1,14 +1,13 @@
-// Package epochrewrite rewrites stranded batches. These are mirrored batches that the destination has acknowledged under a new leader epoch,
-// before Lockstep knew of that epoch.
+// Package epochrewrite rewrites stranded batches. These are mirrored batches that the destination has acknowledged under a new leader
+// epoch, before Lockstep knew of that epoch.
 //
 // A Produce request contains no leader epoch, so a broker that is re-elected as leader goes on appending. But Lockstep hides such batches
-// from clients. It divides a log into ranges, called spans, and writes to the last span. A batch is visible only if its header has the
-// span's generation number, and if it was written under the leader epoch at which the span was opened. The reason is that a new leader may
-// lack the preceding batches (F4a).
+// from clients, because a new leader may lack the preceding batches (F4a). Lockstep divides a log into numbered ranges, called spans, and
+// writes to the last span. A batch is visible only if its header has the span's number (the generation), and it was written under the
+// span's leader epoch.
 //
-// So the batches of the new epoch are hidden, although the verdict has counted them as copied, and the source may be lost by now. A
-// recovery and a failover therefore read these batches from the destination's own log, and write them again with a new generation number
-// (H31).
+// So the batches of the new epoch are hidden, although the verdict has counted them as copied. The source may be lost by now. A recovery
+// and a failover therefore read these batches from the destination's own log, and write them again in a new span (H31).
 //
 // find.go determines which batches continue the visible log without a gap, and rewrite.go copies them.
 package epochrewrite
@@ -21,20 +20,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ackedEnd is the end of a batch that the destination has acknowledged to the mirror. It is used to recognise that batch in the
+// ackedEnd is the end offset of a batch that the destination has acknowledged to the mirror. It is used to recognise that batch in the
 // destination's log. pEnd is the end in the destination broker's offsets. sourceEnd is the end in the source's offsets, according to the
 // batch's header.
 type ackedEnd struct{ pEnd, sourceEnd int64 }
 
-// sequence tracks the hidden batches that were written under a new leader epoch and continue the visible log without a gap. It decides
-// which of these batches can safely be written again.
+// sequence is a series of mirrored batches that are hidden from clients because the destination appended them under a new leader epoch. It
+// accepts batches for as long as they continue the visible log without a gap. Only such batches can safely be written again.
 //
-// The header of each mirrored batch stores the size of the hole before the batch, in source offsets. That size proves that no batch is
-// missing in between, unless it is stored as "255 or more". Such a size proves nothing for a new leader's first batch, because the leader
+// The header of each mirrored batch stores the size of the hole before the batch, in source offsets. An exact size proves that no batch is
+// missing in between. A large hole is stored only as "255 or more". That proves nothing for a new leader's first batch, because the leader
 // may have lost the preceding batch.
 //
-// That first batch is accepted only if it directly follows the preceding batch in the broker's log, and if it or a later batch was
-// acknowledged to the mirror. The acknowledgement is proof, because the mirror accepts no offset below the offset that it expects.
+// Such a first batch is accepted on two conditions. It must directly follow the preceding batch in the broker's log. And the destination
+// must have acknowledged this batch or a later one. The acknowledgement is proof, because the mirror accepts no offset below the offset
+// that it expects.
 type sequence struct {
 	log   *epoch.Log
 	acked []ackedEnd
@@ -45,7 +45,7 @@ type sequence struct {
 	pEpoch          int32
 	ended           bool
 	unproven        bool
-	provenEnd       int64 // the broker's offset up to which no batch can be missing, or 0
+	provenEnd       int64 // provenEnd is the broker's offset up to which the sequence is certain to be complete, or 0.
 }
 
 // newSequence returns an empty sequence that begins after the last visible batch. It returns nil if batches may be missing before that
@@ -56,19 +56,19 @@ func newSequence(l *epoch.Log, got *epoch.Recovered, known []ackedEnd) *sequence
 		return nil // A batch was read whose predecessor is missing.
 	}
 	if got.Position < o.VStart && !endsAsStored(l, got.LivePEnd) {
-		// The log range that is being written (the open span) has no visible batch, and the destination has lost the last batches before
-		// that range.
+		// The part of the log that the mirror is now writing has no visible batch, and the destination has lost the last batches before
+		// that part.
 		return nil
 	}
 	return &sequence{log: l, acked: known, sourceEnd: got.ChainEnd, pEnd: max(got.LivePEnd, o.PStart), pEpoch: o.PEpoch}
 }
 
-// endsAsStored reports whether the visible batches before the log's last range (the open span) still end where they ended when that range
-// was opened. If so, only offsets without a record lie between these batches and the range.
-func endsAsStored(l *epoch.Log, livePEnd int64) bool {
+// endsAsStored reports whether the visible batches before the log's last range still end at the offset that was stored when that range
+// began. If so, no record is missing between these batches and the last range.
+func endsAsStored(l *epoch.Log, visibleEnd int64) bool {
 	for _, s := range slices.Backward(l.Spans[:len(l.Spans)-1]) {
 		if s.PEnd != s.PStart {
-			return s.PEnd >= 0 && s.PEnd == livePEnd
+			return s.PEnd >= 0 && s.PEnd == visibleEnd
 		}
 	}
 	return true
@@ -89,7 +89,7 @@ func (r *sequence) accept(raw protocol.Batch) bool {
 	case b.P < r.pEnd:
 		return false // The sequence is already past this offset in the broker's log.
 	case b.PEpoch <= o.PEpoch:
-		return false // The batch was not written under a later leader epoch, so it is not stranded.
+		return false // The batch was not written under a later leader epoch than the expected one, so it needs no rewriting.
 	case b.V < r.sourceEnd:
 		return false // The batch repeats source offsets that the visible log or the sequence already has.
 	}

@@ -33,20 +33,20 @@ type LogState struct {
 	Written    destlog.WriteHistory
 }
 
-// Deps holds the dependencies and settings that a [Rewriter] needs to write batches to one destination partition again. The instance that
-// mirrors the partition provides them.
+// Deps holds the dependencies and settings of a [Rewriter], which writes hidden batches to one destination partition again. The instance
+// that mirrors the partition provides them.
 type Deps struct {
 	Dest     *destlog.Reader
 	Logger   *slog.Logger
 	MayMerge bool // small batches may be merged
 	Timeout  time.Duration
-	// Reserve stores in the ledger that the generation number gen is used. So no later attempt gets the same number, and mistakes this
-	// attempt's batches for its own.
+	// Reserve stores in the ledger that the generation number gen is in use. This number goes into each batch's header, and identifies the
+	// attempt that wrote the batch. A later attempt then gets a different number, and can't mistake this attempt's batches for its own.
 	Reserve func(ctx context.Context, gen int16) error
 }
 
-// Result is the result of rewriting hidden batches: a description of the partition's log that includes the new copies, and the log's new
-// end. Clients see the copies once the caller has stored Log in the ledger.
+// Result is the outcome of writing hidden batches to the destination again: the layout of the partition's log with the new copies, and the
+// log's new end. Clients see the copies once the caller has stored Log in the ledger.
 type Result struct {
 	Log  *epoch.Log
 	Tail destlog.Tail
@@ -57,9 +57,9 @@ type Result struct {
 type Rewriter struct {
 	mergeRejected bool // the destination has rejected a merged batch
 	givenUp       bool // the destination has also rejected a batch that was not merged
-	// unusedGen is a reserved generation number with which no batch can reach the log, so the next attempt may reuse it. The generation
-	// number is a 16-bit counter in each mirrored batch, which distinguishes the batches of different attempts. Without the reuse, each
-	// attempt would use up a number while the destination refuses all writes.
+	// unusedGen is a reserved generation number that the next attempt may reuse, because no batch with this number can reach the log. A
+	// generation number is a 16-bit counter in each mirrored batch's header, which distinguishes the batches of different attempts. Without
+	// the reuse, each attempt would use up a number while the destination refuses all writes.
 	unusedGen *int16
 }
 
@@ -71,7 +71,7 @@ func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, er
 	case k.givenUp:
 		return nil, nil // An earlier attempt has failed permanently, although it merged no batches.
 	case open.Kind != epoch.Mirrored:
-		return nil, nil // Only the mirror's own batches can be stranded.
+		return nil, nil // Only mirrored batches are rewritten, and the log's last range is not a mirrored one.
 	case open.PEpoch == r.Leader.Epoch:
 		return nil, nil // The leader epoch has not changed since the mirror began to write the current range of the log.
 	case r.Ends.Bound >= r.Ends.End:
@@ -97,8 +97,8 @@ func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, er
 	code, ok := errors.AsType[*kerr.Error](err)
 	refused := ok && produce.OutcomeOf(code.Code) == produce.Retriable
 	if refused && x.batchesSent == 1 && x.logEnd == r.Ends.End {
-		// The only batch that was sent was refused, and the log's end is unchanged. So no batch with this generation number can reach the
-		// log, and the next attempt may use the number again.
+		// The only batch that was sent was refused, and the log's end is unchanged. So no batch of this attempt can reach the log. The next
+		// attempt may then reuse the generation number, which identifies an attempt's batches.
 		k.unusedGen = &x.log.Open().Gen
 	}
 	if f, ok := errors.AsType[*fault.Error](err); ok && (f.Kind == fault.Rejected || f.Kind == fault.SourceData) {
@@ -115,7 +115,8 @@ func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, er
 	o.Logger.Info("batches that were confirmed under a new leader epoch are written again",
 		"from", x.log.Open().VStart, "to", x.tail.VEnd, "epoch", r.Leader.Epoch)
 	for _, t := range r.ackedTails() {
-		// The position stays beyond any transaction markers after the last batch, because consumers have already been advanced past them.
+		// The position stays beyond any transaction markers after the last batch, because consumers may already have moved past those
+		// offsets.
 		if t.P == found.provenEnd && t.VEnd == x.tail.VEnd && t.Position > x.tail.Position {
 			x.tail.Position = t.Position
 			x.tail.Epoch = t.Epoch
@@ -127,8 +128,9 @@ func (k *Rewriter) Rewrite(ctx context.Context, o Deps, r LogState) (*Result, er
 	return &Result{x.log, x.tail}, nil
 }
 
-// ackedTails returns the known ends of the batches of the current generation that the destination has acknowledged. One end is from this
-// instance's own writes. The other is from the checkpoint in the ledger, which an earlier instance may have stored.
+// ackedTails returns up to two positions up to which the destination has acknowledged batches, in the part of the log that is now being
+// written. One position is from this instance's own writes. The other is from the checkpoint in the ledger, which an earlier instance may
+// have stored.
 func (r *LogState) ackedTails() (all []destlog.Tail) {
 	gen := r.Log.Open().Gen
 	if t := r.Written.Tail; r.Written.Known && t.Gen == gen {
@@ -158,9 +160,10 @@ func (r *LogState) ackedEnds() (all []ackedEnd) {
 type copier struct {
 	Deps
 	LogState
-	log         *epoch.Log // the log as it will be after the copy; nil before the first batch
-	logEnd      int64      // the end offset of the broker's log
-	unusedGen   *int16     // a reserved generation number that this attempt may reuse, or nil
+	log    *epoch.Log // the log as it will be after the copy; nil before the first batch
+	logEnd int64      // the end offset of the broker's log
+	// a reserved generation number (an attempt's id in its batches' headers) that this attempt may reuse, or nil
+	unusedGen   *int16
 	batchesSent int
 	tail        destlog.Tail
 	merger      chunks.Merger
@@ -195,8 +198,8 @@ func (x *copier) copy(ctx context.Context, r *sequence, to int64) error {
 	return x.flush(ctx)
 }
 
-// openSpan opens a new range of the log (a span) for the copies. The span begins at the offset from which a recovery would continue
-// mirroring without the stranded batches.
+// openSpan begins a new range of the log (a span) for the copied batches. The span begins at the offset from which the mirror would
+// continue if the hidden batches didn't exist.
 func (x *copier) openSpan(ctx context.Context, first int64) error {
 	gen, err := x.Log.NextGeneration(nil)
 	reserved := x.unusedGen != nil && *x.unusedGen == x.Log.LastGen && !x.Log.HasGeneration(*x.unusedGen)

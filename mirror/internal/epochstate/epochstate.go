@@ -67,9 +67,9 @@ func SetWorkLog(r *ledger.PartitionState, l *epoch.Log) {
 	r.Shadow = b.Shadow
 }
 
-// Truncated returns b as it is after its log has been truncated from was to next. It also lowers the last mirrored epochs and offsets in b,
-// and the ends of the log's earlier histories. These must be stored together with the truncation. Otherwise the ledger would state that
-// both clusters share records that are gone (H7, F1).
+// Truncated returns b with its log truncated from was to next. b also records up to which epochs and offsets the log equals other clusters'
+// logs and its own earlier histories. Truncated lowers these limits too, and they must be stored together with the truncation. Otherwise
+// the ledger would state that both clusters share records that are gone (H7, F1).
 func Truncated(b epoch.Book, was, next *epoch.Log) epoch.Book {
 	t := next.Open().VStart
 	b.Pairs = epoch.LowerPairs(b.Pairs, was.Chain, t, len(next.Chain) == 0)

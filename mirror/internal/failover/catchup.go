@@ -24,7 +24,8 @@ import (
 // A failover command with CatchUp stays pending while the partition is mirrored up to the source's end. All commands of one failover have
 // the same time. Each instance runs one catchUp for these commands, and then lets its partitions fail over.
 
-// watchFailovers starts a catchUp for each failover whose command is waiting in a partition of this instance. It runs until ctx ends.
+// watchFailovers starts a catchUp for each failover that waits for a partition on this instance to catch up with the source. It runs until
+// ctx ends.
 func (s *Mirror) watchFailovers(ctx context.Context) {
 	feed := s.co.View.NewChangeFeed()
 	defer feed.Close()
@@ -60,7 +61,8 @@ func (s *Mirror) watchFailovers(ctx context.Context) {
 				check(p)
 			}
 			if d, _ := completenote.SourceEndsNote.Shared(s.co.View, s.Name); d != nil && s.switchUndecided(d) {
-				// Host.Partitions omits idle partitions, so a switch that has only idle partitions must be found by its ledger note.
+				// Host.Partitions omits idle partitions. So if all partitions are idle, only the switch's entry in the ledger reveals the
+				// failover.
 				start(d.At, d.Seq, true)
 			}
 		case <-ctx.Done():
@@ -128,7 +130,9 @@ func (c *catchUp) run(ctx context.Context) {
 	}
 	c.runRounds(workCtx, &background)
 	c.reporting.Wait()
-	if c.reported { // More partitions may be waiting now: a changed config may have restarted some, and a topic may no longer be idle.
+	if c.reported {
+		// More partitions may be waiting for their failover now. A changed config may have restarted some partitions, and a topic may no
+		// longer be idle.
 		c.runRounds(workCtx, &background)
 	}
 }
@@ -158,23 +162,23 @@ func (c *catchUp) runRounds(ctx context.Context, background *jobs.KeyedGroup) {
 			p.SetSourceEnd(ends)
 		}
 
-		// Round reports whether every partition has caught up or was given up. Catching up is then over, unless another partition has got
-		// its command during this round, so that all is longer than recs. If the source has not responded for some partition, all
-		// partitions fail over at once, because a failover must not wait for a lost source.
-		silent := len(ends.NoResponse) > 0
-		over := !silent && c.plan.Round(ends.At, c.observe(recs, waiting, ends)) && len(all) == len(recs)
-		if silent || over {
+		// Round reports whether every partition has caught up, or is no longer waited for. Catching up is then over, unless a further
+		// partition has received its failover command during this round (len(all) > len(recs)). If the source has not responded for some
+		// partition, all partitions fail over at once, because a failover must not wait for a lost source.
+		noResponse := len(ends.NoResponse) > 0
+		over := !noResponse && c.plan.Round(ends.At, c.observe(recs, waiting, ends)) && len(all) == len(recs)
+		if noResponse || over {
 			if len(ends.NoResponse) == 0 && ends.Err == nil && !c.configsSettled(ctx) {
 				// The source's final configs were copied, which may have restarted partitions. These partitions need another round.
 				continue
 			}
 			if len(ends.NoResponse) == 0 && !c.plan.Fenced {
-				// A switch has already compared the retention, before its clients had to wait.
+				// A switch skips this step, because it has compared the clusters' retention before its clients had to wait.
 				c.s.Host.CompareRetention(ctx)
 			}
 			if c.drained != nil && c.drained.Lost() && ends.Err != nil {
-				// The switch was told that the source is lost, and the source has indeed not responded. So the copies can count as complete
-				// as they are.
+				// The operator has declared the source lost, and the source has indeed not responded. So the partitions can count as fully
+				// copied as they are.
 				c.s.Source.ReportFailure(ends.Err)
 				c.completePartitions(ctx, waiting, Permit{Why: noResponsePrefix + ends.Err.Error()})
 			}
@@ -223,8 +227,8 @@ func awaitEnds(ctx context.Context, waiting map[Partition]int64, ends *SourceEnd
 	}
 }
 
-// awaitCommands waits while the failover's commands arrive from the various ledger partitions. A switch gives a command to every partition
-// that is not STOPPED, so the wait can end as soon as all these partitions have one.
+// awaitCommands waits until this instance has read the failover's commands, which are spread over the ledger's partitions. A switch gives a
+// command to every partition that is not STOPPED, so the wait can end as soon as all these partitions have a command.
 func (c *catchUp) awaitCommands(ctx context.Context) {
 	view := c.s.co.View
 	var awaited []*ledger.Partition
@@ -289,8 +293,8 @@ func (c *catchUp) partitions() (recs []*ledger.PartitionState, waiting map[Parti
 			continue // The partition doesn't run on this instance, or has no waiting command of this failover.
 		}
 		if c.drained == nil && cmd.By.Prepared {
-			// A switch gives its commands in advance (Prepared). Such commands wait until the fronts have halted all writes, and the switch
-			// has stored the source's final end offsets in c.drained.
+			// A switch gives its commands in advance (Prepared). Such a command waits until the fronts have halted all writes, and the
+			// switch has stored the source's final end offsets in the ledger. Until then, c.drained is nil.
 			continue
 		}
 		waiting[p] = cmd.Seq
@@ -402,7 +406,8 @@ func (c *catchUp) findActiveProducers(ctx context.Context, waiting map[Partition
 // progress returns the value and the id of the ledger note that shows other instances how far this instance has caught up.
 func (c *catchUp) progress(waiting map[Partition]int64) (_ ledger.FailoverProgress, id string) {
 	out := ledger.FailoverProgress{At: c.at, Written: time.Now().UTC(), Topics: map[string]ledger.TopicProgress{}}
-	lowest := int32(ledger.Partitions) // The lowest ledger partition identifies this instance in the note's id.
+	// The lowest of this instance's ledger partitions makes the id differ from the ids that other instances use.
+	lowest := int32(ledger.Partitions)
 	for p := range waiting {
 		k := p.Key()
 		lowest = min(lowest, ledger.PartitionOf(k.Topic, k.Partition))

@@ -49,7 +49,7 @@ type Coordinator struct {
 type Mirror struct {
 	Name    string
 	Refresh time.Duration // the interval between two syncs of the mirror's topics
-	// WatchAfterStop is how long after a failover the source is watched for late records. 0 turns this off.
+	// WatchAfterStop is how long after a failover the former source is checked for diverged records. 0 turns the check off.
 	WatchAfterStop time.Duration
 	Client         *kgo.Client // a client of the source cluster
 	Source         Source
@@ -67,10 +67,12 @@ type Mirror struct {
 type Source interface {
 	// Ends requests the high watermarks of the given partitions.
 	Ends(ctx context.Context, recs []*ledger.PartitionState, wait SourceTimeouts) *SourceEnds
-	// AllTopics lists all topics. If no metadata has arrived after the given duration, the brokers are dialled.
-	AllTopics(ctx context.Context, knock time.Duration) (*ask.Snapshot, error)
-	// Ledger returns a copy of the source's ledger that was up to date at since or later. view is nil if the source is not reached through
-	// Lockstep. In that case, bare holds the source's topics that are themselves mirrored copies, whose proxy is being bypassed.
+	// AllTopics lists all topics. If no metadata has arrived after the given duration, the brokers are dialled directly, to find out
+	// whether they are down.
+	AllTopics(ctx context.Context, dialAfter time.Duration) (*ask.Snapshot, error)
+	// Ledger returns a copy of the source's ledger that was up to date at since or later. view is nil if the mirror connects to the
+	// source's brokers directly, and not through Lockstep. In that case, bare holds the source's topics that are themselves mirrored
+	// copies.
 	Ledger(ctx context.Context, since time.Time) (view *ledger.View, bare map[string]bool, err error)
 	// Pool returns the pool of connections to the source's brokers.
 	Pool() *conns.Pool
@@ -88,7 +90,7 @@ type Topics interface {
 		ctx context.Context,
 		o *ledger.FailoverOrder,
 		found map[string]kadm.TopicDetail,
-		patience time.Duration,
+		maxWait time.Duration,
 	) (kept map[string]string, _ error)
 	Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string)
 	Cluster() string
@@ -107,9 +109,9 @@ type EntitySyncer interface {
 	Kind() string
 	// Follow keeps the settings in sync until ctx ends.
 	Follow(ctx context.Context)
-	// Carry does the last sync before a failover. A setting that the destination refuses permanently is not an error, because a retry would
-	// fail too, and the checks have already warned about it.
-	Carry(ctx context.Context) error
+	// FinalSync does the last sync before a failover. It returns no error for a setting that the destination refuses permanently, because a
+	// retry would fail too, and Lockstep's checks have already warned about that setting.
+	FinalSync(ctx context.Context) error
 }
 
 // Host is the interface through which a failover accesses a running mirror on this instance: its partitions, and its syncs of groups and
@@ -119,23 +121,23 @@ type Host interface {
 	Partition(topic string, partition int32) Partition
 	// Partitions returns the partitions that have work to do, such as a pending command.
 	Partitions() []Partition
-	// Changed returns the partitions that have changed since the cursor, and advances the cursor. lost reports that a partition has ceased
-	// to run on this instance.
+	// Changed returns the partitions that have changed since the cursor, and advances the cursor. lost reports that some partition no
+	// longer runs on this instance.
 	Changed(since *active.Cursor) (_ []Partition, lost bool)
 	// NeedsCompactionRestart reports whether any partition has yet to be restarted because its topic's cleanup policy has changed. It also
 	// requests that restart.
 	NeedsCompactionRestart() bool
 	// SyncFinalACLs syncs the ACLs if they differ between the clusters.
 	SyncFinalACLs(ctx context.Context) error
-	// CompareRetention brings the result of Trimmed up to date, within seconds.
+	// CompareRetention compares what the two clusters retain, and so updates the result of Trimmed. It returns within seconds.
 	CompareRetention(ctx context.Context)
-	// Trimmed returns the topics of which the destination has deleted records that the source keeps.
+	// Trimmed returns the topics in which the destination has already deleted records that the source still has.
 	Trimmed() map[string]bool
-	// Checkpoint begins to write the checkpoints that have changed.
+	// Checkpoint begins to write the partitions' changed mirroring positions to the ledger.
 	Checkpoint(ctx context.Context)
 	// CompleteGroups syncs the groups' offsets one last time during a switch, for the given fully copied partitions and idle topics. It
 	// returns nil if the mirror syncs no groups.
-	CompleteGroups(ctx context.Context, parts []Partition, quiet map[string]bool) (*groups.SwitchSyncResult, error)
+	CompleteGroups(ctx context.Context, parts []Partition, idle map[string]bool) (*groups.SwitchSyncResult, error)
 	// ExpectFailovers announces that n partitions begin their failovers now, after a switch, so that the failovers can be stored in the
 	// ledger together.
 	ExpectFailovers(n int)
@@ -158,17 +160,18 @@ type Partition interface {
 	// or empty.
 	CatchUpProgress(refused string) catchup.Observation
 	SetPermit(Permit)
-	// HaltIfCaughtUp halts the mirroring of a partition that has a switch's failover command, if the partition is copied up to the source's
-	// final end offset. Otherwise soon reports whether the partition may still get there.
+	// HaltIfCaughtUp halts the mirroring of a partition during a switch, if the partition is copied up to the source's final end offset.
+	// The partition must have the switch's failover command. done reports that the partition was halted. If it was not, soon reports
+	// whether a later call may succeed.
 	HaltIfCaughtUp(*completenote.SourceEnds, Permit) (done, soon bool)
 	SwitchProgress() SwitchProgress
-	// ReadyForSwitch reports whether the partition is fully copied and its position is stored in the ledger, provided that the source's log
-	// ends at that position.
+	// ReadyForSwitch reports whether the partition is fully copied, and its position is stored in the ledger. The result assumes that the
+	// source's log ends at that position.
 	ReadyForSwitch() bool
 	// Stop lets a partition that HaltIfCaughtUp has halted fail over now.
 	Stop()
-	// Producers returns the partition's state in the ledger, the table of the source's producers, and the source offset up to which the
-	// table is filled.
+	// Producers returns the partition's state in the ledger, and the table of the source's producers. The table covers the batches below
+	// the source offset next.
 	Producers() (rec *ledger.PartitionState, t *producers.Table, next int64)
 }
 
@@ -192,8 +195,8 @@ type SourceTimeouts struct {
 	DialAfter time.Duration // after this long without metadata, the brokers are dialled
 }
 
-// firstTimeouts returns the time limits for a failover's first request to the source. They are short, because the whole wait delays a
-// failover from a lost source.
+// firstTimeouts returns the time limits for a failover's first request to the source. They are short, because if the source is lost, the
+// failover is delayed by their full length.
 func (s *Mirror) firstTimeouts() SourceTimeouts {
 	p := SourceTimeouts{Total: 3 * time.Second, Retry: time.Second, DialAfter: 20 * time.Millisecond}
 	if s.Source.Unreachable() {

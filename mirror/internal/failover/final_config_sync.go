@@ -15,8 +15,10 @@ import (
 )
 
 // A planned failover copies the source's final configs, quotas and ACLs. It compares them with the values that the last syncs applied, and
-// syncs again only if they differ. This happens while the partitions are still being mirrored. The reason is that a topic which has become
-// compacted must first append its visible records again, after any hidden records (H1).
+// syncs again only if they differ.
+//
+// This happens while the partitions are still being mirrored, because a topic may have become compacted. Such a topic must first append its
+// visible records again, so that compaction doesn't keep hidden records in their place (H1).
 
 // finalSyncTimeout limits the comparison of the final configs, together with the syncs that follow it.
 const finalSyncTimeout = 30 * time.Second
@@ -37,21 +39,21 @@ func (c *catchUp) syncConfigs(ctx context.Context) {
 		limit, cancel := context.WithTimeout(ctx, finalSyncTimeout)
 		defer cancel()
 		missed := confignote.SyncProblems{At: c.at}
-		var beside sync.WaitGroup
-		beside.Go(func() {
+		var parallel sync.WaitGroup
+		parallel.Go(func() {
 			if err := c.s.Host.SyncFinalACLs(limit); err != nil {
 				missed.ACLs = err.Error()
 			}
 		})
 		errs := make([]error, len(c.s.Entities))
 		for i, e := range c.s.Entities {
-			beside.Go(func() { errs[i] = e.Carry(limit) })
+			parallel.Go(func() { errs[i] = e.FinalSync(limit) })
 		}
 		c.configSync.changed, missed.Topics = c.s.Topics.SyncChangedConfigs(limit, c.topics())
 		for c.configSync.changed && limit.Err() == nil && c.s.Host.NeedsCompactionRestart() {
 			backoff.Sleep(limit, gatherPause)
 		}
-		beside.Wait()
+		parallel.Wait()
 		kinds := map[string]string{}
 		for i, err := range errs {
 			if err != nil {
@@ -67,7 +69,7 @@ func (c *catchUp) syncConfigs(ctx context.Context) {
 		c.s.log.Warn("a failover could not take over all of the source's configs and ACLs",
 			"topics", missed.Topics, "acls", missed.ACLs, "others", kinds)
 		for _, topic := range slices.Sorted(maps.Keys(missed.Topics))[min(len(missed.Topics), maxMissed):] {
-			delete(missed.Topics, topic) // The list is shortened so that the note fits into the ledger.
+			delete(missed.Topics, topic) // The list is shortened so that it fits into one ledger entry.
 		}
 		maps.Copy(missed.Topics, kinds)
 		ctx, cancel := context.WithTimeout(ctx, fault.PauseMax)

@@ -24,7 +24,7 @@ const (
 	failoverNotesRetention = 7 * 24 * time.Hour
 )
 
-// watchOrders watches the ledger for orders, which are entries that request the source's new partitions to be included in a failover. One
+// watchOrders watches the ledger for orders. An order is a ledger entry that extends a failover to the source's new partitions. One
 // instance carries out each order. If that instance finds new partitions, all instances sync their topics, because each instance writes the
 // first ledger entries of its own partitions.
 func (co *Coordinator) watchOrders(ctx context.Context) {
@@ -36,7 +36,8 @@ func (co *Coordinator) watchOrders(ctx context.Context) {
 		began := time.Now()
 		for _, n := range ledger.FailoverOrderNote.All(view) {
 			o, a := view.FailoverOrder(n.ID, time.Now())
-			if o == nil || o.At.IsZero() { // An unreadable order is left to the release that wrote it.
+			if o == nil || o.At.IsZero() {
+				// The entry is missing or unreadable. An unreadable entry is left to the release that wrote it.
 				continue
 			}
 			if s := co.mirror(o.Mirror); s != nil && !a.Done && len(a.New) > 0 {
@@ -59,7 +60,8 @@ func (co *Coordinator) watchOrders(ctx context.Context) {
 	}
 }
 
-// dropOrder deletes an old order from the ledger, together with the progress notes that killed instances have left behind.
+// dropOrder deletes an old [ledger.FailoverOrder] from the ledger. It also deletes the old progress entries that killed instances have left
+// behind.
 func (co *Coordinator) dropOrder(ctx context.Context, id string) {
 	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool { return time.Since(p.At) > failoverNotesRetention })
 	co.dropNotes(ctx, append(old, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))...)
@@ -146,7 +148,7 @@ func (w *newTopicsTask) storeResult(ctx context.Context) error {
 	return w.co.Writer.PutNotes(ctx, ledger.FailoverTopicsNote.New(w.id, w.result))
 }
 
-// listSourceTopics returns the source's topics that match the order, with their numbers of partitions.
+// listSourceTopics returns the source's topics that the failover covers, with their numbers of partitions.
 func (w *newTopicsTask) listSourceTopics(ctx context.Context) (map[string]int32, error) {
 	match, err := w.order.Matcher()
 	if err != nil {
@@ -258,8 +260,8 @@ func (w *newTopicsTask) leaveOut(topic string, trouble error) bool {
 // missingCommands returns the failover commands that a topic's partitions still need. whole reports whether all n partitions exist on the
 // destination.
 //
-// The failover's own commands may reach this instance later than its order. So if a command seems to be missing, missingCommands first
-// waits until the ledger has been read to its end since began, and then checks again.
+// This instance may read the failover's commands later than the ledger entry that started this task. So if a command seems to be missing,
+// missingCommands waits until its copy of the ledger is at least as recent as began, and then checks again.
 func (w *newTopicsTask) missingCommands(ctx context.Context, began time.Time, topic string, n int32) (_ []ledger.Command, whole bool, _ error) {
 	if parts, whole := w.partitionsWithoutCommand(w.co.View, topic, n); len(parts) == 0 {
 		return nil, whole, nil
@@ -296,12 +298,12 @@ func (w *newTopicsTask) partitionsWithoutCommand(view *ledger.View, topic string
 		}
 		switch {
 		case o.DiscoverOnly:
-			// The order requests only that new partitions are mirrored, and not that they are failed over.
+			// New partitions are only to be mirrored, and not to be failed over.
 		case r.Desired == epoch.StateStopped:
 			// The partition has failed over already, or is failing over.
 		case e.Pending(), c != nil && !c.At.Before(o.At):
-			// The ledger keeps only one command for each partition. A new command would replace a command that is still pending, or that
-			// was given with this order or after it.
+			// The ledger keeps only one command for each partition. The existing command must not be replaced, because it is still pending,
+			// or is no older than this failover.
 		default:
 			parts = append(parts, r)
 		}

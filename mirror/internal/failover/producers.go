@@ -36,19 +36,19 @@ func (co *Coordinator) ProducerNotes(mirror string) ProducersNoteFunc {
 				"topic", k.Topic, "partition", k.Partition, "err", err)
 			return nil, nil // An unreadable ledger entry is never overwritten, and must not delay a failover.
 		}
-		stop := co.withSaved(k, t, end).FailoverState(producers.TagOf(b.Self.Cluster), end)
+		state := co.withSaved(k, t, end).FailoverState(producers.TagOf(b.Self.Cluster), end)
 		if was := view.FailoverProducers(next); was != nil && was.End == end && t.Next() == 0 {
-			return nil, nil // The instance that mirrored the partition before has already stored the note.
+			return nil, nil // The instance that mirrored the partition before has already stored the producers in the ledger.
 		}
-		stop.Lineage = next.Lineage
-		stop.Generation = b.Log.LastGen
-		txns.describe(ctx, stop, fencingAttempt(view, mirror, k))
-		return producersNote(next.Key(), stop), nil
+		state.Lineage = next.Lineage
+		state.Generation = b.Log.LastGen
+		txns.describe(ctx, state, fencingAttempt(view, mirror, k))
+		return producersNote(next.Key(), state), nil
 	}
 }
 
-// fencingAttempt returns the number of the switch attempt that has halted the writes to the source, if the partition is failing over after
-// that switch. Otherwise it returns 0.
+// fencingAttempt returns the number of the switch attempt that has made the source's clients wait, if that switch has moved the clients and
+// the partition has yet to fail over. It returns 0 in all other cases, and if the source was declared lost.
 func fencingAttempt(view *ledger.View, mirror string, k partkey.Key) int64 {
 	if e := view.Partition(k.Topic, k.Partition); view.FailoverDue(e) {
 		if d := completenote.Of(view, mirror, e.Command.At); d != nil && !d.Lost() {
@@ -59,12 +59,12 @@ func fencingAttempt(view *ledger.View, mirror string, k partkey.Key) int64 {
 }
 
 // producersNote returns a ledger note with as many of the newest producers as fit.
-func producersNote(key string, stop *producers.FailoverState) *ledger.Note {
+func producersNote(key string, state *producers.FailoverState) *ledger.Note {
 	for {
-		if n := ledger.ProducersNote.New(key, *stop); len(n.Value) <= ledger.MaxNoteBytes || len(stop.Producers) == 0 {
+		if n := ledger.ProducersNote.New(key, *state); len(n.Value) <= ledger.MaxNoteBytes || len(state.Producers) == 0 {
 			return n
 		}
-		stop.Producers.KeepNewest(len(stop.Producers) * 3 / 4)
+		state.Producers.KeepNewest(len(state.Producers) * 3 / 4)
 	}
 }
 
@@ -80,16 +80,16 @@ const (
 type sourceTxnCache struct {
 	s *Mirror
 
-	turn       ctxsync.Lock // guards the fields below, also during the query
+	lock       ctxsync.Lock // guards the fields below, also during the query
 	validUntil time.Time    // found is valid for failovers up to this time
 	attempt    int64        // found is also valid for all failovers of this switch attempt, unless attempt is 0
 	found      map[int64]*producers.CoordinatorState
 }
 
-func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.FailoverState, attempt int64) {
-	for id, p := range stop.Producers {
+func (c *sourceTxnCache) describe(ctx context.Context, state *producers.FailoverState, attempt int64) {
+	for id, p := range state.Producers {
 		if c.s != nil && p.IsTransactional() {
-			p.Coordinator = c.get(ctx, stop.At, attempt)[id]
+			p.Coordinator = c.get(ctx, state.At, attempt)[id]
 		}
 	}
 }
@@ -97,10 +97,10 @@ func (c *sourceTxnCache) describe(ctx context.Context, stop *producers.FailoverS
 // get returns the source's transactions by producer id, for a partition that failed over at the time at. attempt is the number of the
 // switch attempt that makes the source's clients wait, or 0 if there is none.
 func (c *sourceTxnCache) get(ctx context.Context, at time.Time, attempt int64) map[int64]*producers.CoordinatorState {
-	if c.turn.Acquire(ctx) != nil {
+	if c.lock.Acquire(ctx) != nil {
 		return nil
 	}
-	defer c.turn.Release()
+	defer c.lock.Release()
 	// A query for each partition would delay the failover. So the last result is reused for all partitions that failed over by
 	// c.validUntil. It is also reused within one attempt of a switch, because clients can't change their transactions while they wait.
 	sameAttempt := attempt != 0 && attempt == c.attempt
@@ -159,28 +159,29 @@ func (co *Coordinator) Expire(ctx context.Context, now time.Time) error {
 	return errors.Join(co.expireFailoverNotes(ctx, now), co.expireSaved(ctx, now))
 }
 
-// expireFailoverNotes empties the list of producers in each failover's ledger note that is older than its retention. If the note's
-// partition is gone, it deletes the note.
+// expireFailoverNotes handles the ledger entries in which failovers have stored the source's producers. Once an entry is older than its
+// retention, its list of producers is emptied. If the partition is gone by then, the entry is deleted.
 func (co *Coordinator) expireFailoverNotes(ctx context.Context, now time.Time) error {
 	for _, n := range ledger.ProducersNote.All(co.View) {
 		k, err := ledger.ParseKey([]byte(n.ID))
 		if err != nil || !co.Owned.Has(k.LedgerPartition()) {
 			continue
 		}
-		stop, unread := ledger.ProducersNote.Read(n)
+		state, unread := ledger.ProducersNote.Read(n)
 		switch p := co.View.Partition(k.Topic, k.Partition); {
-		case unread != nil || now.Sub(stop.At) < producers.Retention:
+		case unread != nil || now.Sub(state.At) < producers.Retention:
 		case p == nil:
 			err = co.Writer.PutNotes(ctx, n.Tombstone())
 		case p.Record == nil:
 			// The ledger has no state for the partition, so another failover of the partition may be under way.
 		case p.Record.State == epoch.StateStopping || p.Pending():
-			// The partition is STOPPING or has a pending command. It may be about to write a new note, which must not be overwritten.
+			// The partition is STOPPING or has a pending command. It may be about to store new producers in the ledger, which must not be
+			// overwritten.
 		case co.View.Note(n.Subject, n.ID) != n:
-			// The note has changed since it was listed, and a new failover's note must not be overwritten.
-		case len(stop.Producers) > 0:
-			stop.Producers = nil
-			err = co.Writer.PutNotes(ctx, ledger.ProducersNote.New(n.ID, *stop))
+			// The ledger entry has changed since it was listed. It may come from a new failover, and must not be overwritten.
+		case len(state.Producers) > 0:
+			state.Producers = nil
+			err = co.Writer.PutNotes(ctx, ledger.ProducersNote.New(n.ID, *state))
 		}
 		if err != nil {
 			return err

@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topics"
 )
 
-// The table of a partition's producers is kept in the memory of the instance that mirrors the partition. After a restart, mirroring refills
-// the table within moments. So the table is saved to the ledger only when a failover might come sooner: while the source is unreachable,
-// and when the mirror shuts down for a restart or a reload.
+// The instance that mirrors a partition keeps a table of the source's producers in memory. After a restart, mirroring refills the table
+// within moments. So the table is saved to the ledger only when a failover might come before the table is refilled. That is the case while
+// the source is unreachable, and when the mirror shuts down for a restart or a reload.
 const (
 	maxSavedProducers = 256 // how many of each partition's newest producers are saved
 	saveProducersWait = 2 * time.Second
@@ -33,21 +33,24 @@ type savedProducerTable struct {
 	CutAt   int64  `json:"cutAt"`
 	producers.SavedTable
 
-	copiedAfterLoss bool // copiedAfterLoss means that this instance had lost the partition at some time before At. The field is not stored.
+	// copiedAfterLoss means that the partition had already left this instance when the table was copied, at the time At. The field is not
+	// stored.
+	copiedAfterLoss bool
 }
 
 // describes reports whether s is valid for the partition's current log. Both s and p may be nil.
 func (s *savedProducerTable) describes(p *ledger.Partition) bool {
 	if s == nil || !topics.Bound(p) {
-		// No table is saved, or the partition is not a copy now: it is unknown, or STOPPED, or its failback has not truncated it yet.
+		// No table is saved, or the partition is not a copy of the source now. The partition may be unknown, STOPPED, or not yet truncated
+		// by its failback.
 		return false
 	}
 	// After the log was replaced or truncated, the table could refer to batches that are no longer in the log.
 	return s.Lineage == p.Record.Lineage && s.CutAt == p.Record.CutAt
 }
 
-// supersedes reports whether s should be kept instead of other. That is the case if an instance that mirrored the partition later has saved
-// s first, and s reaches a higher source offset. s may be nil.
+// supersedes reports whether the table s should be kept instead of other. That is the case if s reaches a higher source offset, and comes
+// from an instance that mirrored the partition later. s may be nil.
 func (s *savedProducerTable) supersedes(other *savedProducerTable) bool {
 	switch {
 	case s == nil:
@@ -57,8 +60,8 @@ func (s *savedProducerTable) supersedes(other *savedProducerTable) bool {
 	case s.Next <= other.Next:
 		return false // s reaches no higher offset than other.
 	}
-	// Normally the table with the later time comes from the later instance. But if other was copied only after its instance had lost the
-	// partition, its time is misleadingly late, and is ignored.
+	// Normally the table with the later time comes from the instance that mirrored the partition later. But other may have been copied only
+	// after the partition had left its instance. Its time is then misleadingly late, and is ignored.
 	return other.copiedAfterLoss || s.At.After(other.At)
 }
 
@@ -107,7 +110,8 @@ func (v *tableSaver) collect(ending bool) {
 			}
 		}
 		if lost {
-			// Partitions that have left are copied first, because the table of a partition that has come back builds on its earlier table.
+			// The tables of partitions that have left this instance are copied first. If such a partition has come back, its new table is
+			// then merged with the earlier table.
 			for p := range t.copied {
 				if !s.runs(p) {
 					v.copy(t, p, true)
@@ -151,14 +155,14 @@ func (v *tableSaver) save(ctx context.Context) {
 	for k, s := range unsaved.all() {
 		id := ledger.PartitionKey(k.Topic, k.Partition)
 		if !understood || !s.describes(view.Partition(k.Topic, k.Partition)) || deletenote.Of(view, k.Topic).CopyGone() {
-			// The table is not saved now, for one because its note would outlive a deleted topic. It is kept in memory for a while, because
-			// an import of the ledger may still restore the partition.
+			// The table can't be saved now: an instance is too old to read it, it doesn't match the partition's log, or it would outlive a
+			// deleted topic. It is kept in memory for a while, because an import of the ledger may still restore the partition.
 			if time.Since(s.At) >= producers.IdleRetention {
 				unsaved.forget(k)
 			}
 			continue
 		}
-		if stored, _ := SavedNote.Get(view, id); stored.supersedes(s) { // An unreadable note is useless, and is overwritten.
+		if stored, _ := SavedNote.Get(view, id); stored.supersedes(s) { // An unreadable ledger entry is useless, and is overwritten.
 			unsaved.forget(k)
 			continue
 		}

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// watchEvery is how often the source is checked for late records, unless the mirror's refresh interval is shorter.
+	// watchEvery is how often the former source is checked for diverged records after a failover, unless the mirror's refresh interval is
+	// shorter.
 	watchEvery      = 5 * time.Second
 	lateLogGap      = time.Minute // the shortest time between two log lines about one topic
 	checkTimeout    = time.Minute
@@ -27,12 +28,12 @@ const (
 // ledger.
 type lateRecordCounter struct {
 	s      *Mirror
-	logged map[string]time.Time // when late records were last logged, by topic
-	aborts abortTails
+	logged map[string]time.Time // when diverged records were last logged, by topic
+	aborts abortOnlyRanges
 }
 
 func (s *Mirror) watchLateRecords(ctx context.Context) {
-	w := lateRecordCounter{s: s, logged: map[string]time.Time{}, aborts: abortTails{}}
+	w := lateRecordCounter{s: s, logged: map[string]time.Time{}, aborts: abortOnlyRanges{}}
 	for s.WatchAfterStop > 0 && ctx.Err() == nil {
 		backoff.Sleep(ctx, min(watchEvery, s.Refresh))
 		if err := w.check(ctx); err != nil && ctx.Err() == nil {
@@ -41,7 +42,7 @@ func (s *Mirror) watchLateRecords(ctx context.Context) {
 	}
 }
 
-// watchedPartitions returns this instance's STOPPED partitions whose former source is still watched for late records.
+// watchedPartitions returns this instance's STOPPED partitions whose former source is still checked for diverged records.
 func (s *Mirror) watchedPartitions() (recs []*ledger.PartitionState) {
 	if s.Topics.Deleted() {
 		return nil
@@ -51,10 +52,10 @@ func (s *Mirror) watchedPartitions() (recs []*ledger.PartitionState) {
 	view.Each(func(e *ledger.Partition) {
 		switch r := e.Record; {
 		case !mine[e.LedgerPartition]:
-			// Another instance owns the partition.
+			// Another instance is responsible for the partition.
 		case !latenote.Stopped(r):
-			// The partition is not STOPPED, or the source offset at which its copy ends is unknown. Late records are counted from that
-			// offset.
+			// The partition is not STOPPED, or the source offset at which its copy ends is unknown. Without that offset, diverged records
+			// can't be counted.
 		case view.WritesBlocked(e):
 			// A switch still keeps clients from writing to the partition on this cluster.
 		case r.Mirror == s.Name && time.Since(r.Left.At) < s.WatchAfterStop:
@@ -83,12 +84,12 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 	if len(recs) == 0 {
 		return nil // After a failover, it is normal that the source doesn't respond.
 	}
-	forks := latenote.DivergeOffsets(ctx, s.admin, recs)
+	divergeAt := latenote.DivergeOffsets(ctx, s.admin, recs)
 	moved := map[*ledger.PartitionState]latenote.Seen{}
 	for _, r := range recs {
 		was := latenote.SeenOf(view, r)
 		end := ends.High[partkey.Of(r.Topic, r.Partition)]
-		from, ok := forks[r.Key()]
+		from, ok := divergeAt[r.Key()]
 		if !ok {
 			from = was.From
 		}
@@ -99,7 +100,7 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 	if err := w.markFailbacks(ctx, recs, moved); err != nil {
 		return err
 	}
-	w.aborts.discount(ctx, s, ends, moved)
+	w.aborts.exclude(ctx, s, ends, moved)
 	var notes []*ledger.Note
 	for r, seen := range moved {
 		notes = append(notes, latenote.SeenNote.New(r.Key(), seen))
@@ -111,12 +112,14 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 	return nil
 }
 
-// markFailbacks ends the watching of partitions that the former source now mirrors from this cluster, because the mirrored records would
-// count as late records. moved holds the results that are about to be stored, and a result with Over set ends the watching.
+// markFailbacks finds the partitions that the former source now mirrors from this cluster. These partitions must no longer be checked,
+// because the mirrored records would count as diverged records. moved holds the results that are about to be stored, and markFailbacks sets
+// FailedBack in the results of these partitions.
 func (w *lateRecordCounter) markFailbacks(ctx context.Context, recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) error {
 	var since time.Time
 	if len(moved) > 0 {
-		// The source's ledger must be read after the end offsets, or it might not show the failback that has moved them.
+		// The source's ledger must be read after the source's end offsets. Otherwise the ledger might not yet show a failback that has
+		// changed these offsets.
 		since = time.Now()
 	}
 	theirs, bare, err := w.s.Source.Ledger(ctx, since)
@@ -156,7 +159,7 @@ type lateCollector struct {
 	desc *prometheus.Desc
 }
 
-// Collector returns the metric of late records.
+// Collector returns the metric of the diverged records on former sources.
 func (co *Coordinator) Collector() prometheus.Collector {
 	return lateCollector{co, prometheus.NewDesc("lockstep_mirror_late_records",
 		"Offsets that the source of a STOPPED partition is known to have and that are not here.",

@@ -13,16 +13,16 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// abortTails caches, by partition, the offset ranges that exist only on the former source after a failover but hold nothing except abort
-// markers. These ranges are not reported as late records.
+// abortOnlyRanges caches, by partition, the offset ranges that exist only on the former source after a failover and hold only abort
+// markers. These ranges are not reported as diverged records.
 //
 // Such markers arise when the source aborts the transactions that clients left open when they moved. No data is lost then, so no alarm must
-// be raised. A commit marker does count as late, because its transaction's records were not mirrored.
-type abortTails map[string]latenote.Seen
+// be raised. A commit marker is reported, because its transaction's records were not mirrored.
+type abortOnlyRanges map[string]latenote.Seen
 
-// discount removes from moved the offset ranges that hold only abort markers, so that they are not stored as late records. A range that
+// exclude removes from moved the offset ranges that hold only abort markers, so that they are not stored as diverged records. A range that
 // can't be read stays in moved.
-func (known abortTails) discount(ctx context.Context, s *Mirror, ends *SourceEnds, moved map[*ledger.PartitionState]latenote.Seen) {
+func (known abortOnlyRanges) exclude(ctx context.Context, s *Mirror, ends *SourceEnds, moved map[*ledger.PartitionState]latenote.Seen) {
 	if ends.Err != nil {
 		return
 	}
@@ -34,7 +34,7 @@ func (known abortTails) discount(ctx context.Context, s *Mirror, ends *SourceEnd
 		case seen.From != was.From:
 			continue // The offset at which the two logs diverge has changed, and the new offset must be stored.
 		case was.End > was.From:
-			continue // Late records have been counted already.
+			continue // Diverged records have been counted already.
 		case seen.End <= seen.From:
 			continue // The source has nothing beyond the copy.
 		case seen.End-seen.From > destlog.MaxMarkers:
@@ -52,7 +52,7 @@ func (s *Mirror) onlyAborts(ctx context.Context, l conns.Leader, r *ledger.Parti
 	next := tail.From
 	err := s.Source.Pool().With(ctx, l.Addr, func(c *kconn.Conn) error {
 		return conns.ReadBatches(ctx, c, l.Target(r.Topic, r.Partition), next, tail.End, func(b protocol.Batch) error {
-			// A gap before a marker may have held a late record, so a range with a gap counts as late.
+			// A gap before a marker may have held a record, so a range with a gap counts as diverged records.
 			follows := b.BaseOffset() == next
 			if !follows || !isAbortMarker(b) {
 				return errors.New("no abort marker")

@@ -15,20 +15,19 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// A switch's decision is the step that moves the clients to the destination. The decision needs each partition to be complete (fully
-// copied), but not yet STOPPED. So an instance halts each partition that has reached the source's end, syncs the groups and the configs,
-// and stores the changed positions. Then it reports all this in one ledger note. If there is any doubt about a partition, that partition
-// fails over before the decision.
+// Before a switch moves the clients, each partition must be complete, which means fully copied. The partition need not be STOPPED yet. So
+// an instance halts each partition that has reached the source's end, syncs the groups and the configs, and stores the changed positions.
+// Then it reports all this in one ledger entry. If there is any doubt about a partition, that partition fails over before the clients move.
 
-// SwitchProgress says whether a partition is fully copied during a switch, and whether the ledger shows that. Only then may the switch move
-// the clients first, and fail the partition over afterwards.
+// SwitchProgress says whether a partition is fully copied during a switch, and whether its position is stored in the ledger. If both are
+// true, the switch may move the clients first, and fail the partition over afterwards.
 type SwitchProgress uint8
 
 // These are the values of SwitchProgress.
 const (
 	NotComplete SwitchProgress = iota
 	StartMoved                 // fully copied, but only a failover would store the partition's new log start offset
-	Unstored                   // fully copied, but the checkpoint in the ledger is behind
+	Unstored                   // fully copied, but the position in the ledger is behind
 	// Stored means that the partition is fully copied, and its position is in the ledger.
 	Stored
 )
@@ -37,13 +36,13 @@ const (
 	// completeWait is how long the partitions get to copy their last records. A partition that needs longer fails over before the clients
 	// move, and reports its progress meanwhile.
 	completeWait = 500 * time.Millisecond
-	// checkpointPace is the time between two tries to write a checkpoint that is missing.
+	// checkpointPace is the time between two tries to write a partition's missing position to the ledger.
 	checkpointPace = 50 * time.Millisecond
 )
 
-// awaitDrained waits until the ledger shows that the fronts have no more requests in flight to the source, in one attempt of a switch. It
-// returns false if the attempt ends first. at is the time of the attempt's failover commands, and switchSeq is the sequence number of its
-// FENCED state.
+// awaitDrained waits until the ledger shows that a switch's fronts have no more requests in flight to the source. It returns false if this
+// attempt of the switch ends first. at is the time of the attempt's failover commands, and switchSeq is the sequence number of the
+// attempt's FENCED state.
 func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, switchSeq int64) (drained bool) {
 	view := s.co.View
 	view.Until(ctx, func() bool {
@@ -53,8 +52,8 @@ func (s *Mirror) awaitDrained(ctx context.Context, at time.Time, switchSeq int64
 		if drained {
 			return true
 		}
-		// The attempt has ended if it no longer waits for the copies to be complete. But the role is Unknown if this instance has read the
-		// commands and not yet the matching state of the switch. In that case the wait continues.
+		// The switch attempt has ended if it no longer waits for the partitions to be fully copied. But this instance may have read the
+		// failover commands before the matching state of the switch. The role is then Unknown, and the wait continues.
 		return role.Role() != sites.Unknown && !role.Completing()
 	})
 	return drained
@@ -64,15 +63,16 @@ func (s *Mirror) switchUndecided(d *completenote.SourceEnds) bool {
 	return s.co.View.ClientLocation(s.Name).RoleForSeq(d.Seq).Completing()
 }
 
-// completePartitions halts the fully copied partitions, which may fail over after the clients have moved, and removes them from pending. It
-// then starts reportComplete for them in the background.
+// completePartitions halts the fully copied partitions, and removes them from pending. These partitions may fail over after the clients
+// have moved. It then starts reportComplete for them in the background.
 func (c *catchUp) completePartitions(ctx context.Context, pending map[Partition]int64, v Permit) {
-	c.reporting.Wait() // Wait for an earlier report, so that its ledger note doesn't cover these partitions.
+	// Wait for an earlier reportComplete, so that its ledger entry doesn't cover the partitions that are halted now.
+	c.reporting.Wait()
 	var waiting, done []Partition
-	shapes := c.s.cachedShapesRecords()
+	affectsRecords := c.s.cachedAffectsRecords()
 	trimmed := c.s.Host.Trimmed()
 	for p := range pending {
-		if !shapes(p.Key().Topic) {
+		if !affectsRecords(p.Key().Topic) {
 			waiting = append(waiting, p)
 		}
 	}
@@ -99,16 +99,16 @@ func (c *catchUp) completePartitions(ctx context.Context, pending map[Partition]
 	}
 }
 
-// cachedShapesRecords returns a function that calls [confignote.AffectsStoredRecords] once for each topic, and caches the result.
-func (s *Mirror) cachedShapesRecords() func(topic string) bool {
+// cachedAffectsRecords returns a function that calls [confignote.AffectsStoredRecords] once for each topic, and caches the result.
+func (s *Mirror) cachedAffectsRecords() func(topic string) bool {
 	known := map[string]bool{}
 	return func(topic string) bool {
-		shapes, ok := known[topic]
+		affects, ok := known[topic]
 		if !ok {
-			shapes = confignote.AffectsStoredRecords(s.co.View, topic)
-			known[topic] = shapes
+			affects = confignote.AffectsStoredRecords(s.co.View, topic)
+			known[topic] = affects
 		}
-		return shapes
+		return affects
 	}
 }
 
@@ -124,14 +124,15 @@ func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
 		c.syncConfigs(ctx)
 	}
 
-	shapes := c.s.cachedShapesRecords()
+	affectsRecords := c.s.cachedAffectsRecords()
 	for _, p := range parts {
 		switch {
 		case p.SwitchProgress() != Stored:
-			c.failOverNow(p) // The partition is no longer complete, or its position or log start offset is missing from the ledger.
+			// The partition is no longer fully copied, or its position or log start offset is missing from the ledger.
+			c.failOverNow(p)
 		case err != nil, synced != nil && synced.Behind[p.Key()]:
 			c.failOverNow(p) // A group's offset may differ from the source's, and only a failover stores a report that lists the group.
-		case shapes(p.Key().Topic):
+		case affectsRecords(p.Key().Topic):
 			// The source's timestamp type or compression must apply before clients write, but is set only once the topic is STOPPED.
 			c.failOverNow(p)
 		}
@@ -140,7 +141,7 @@ func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
 	// partitions then fail over before the clients move, too.
 	c.pruneIdle(func(topic string) bool {
 		groupsInDoubt := err != nil || (synced != nil && !synced.IdleTopics[topic])
-		return groupsInDoubt || shapes(topic)
+		return groupsInDoubt || affectsRecords(topic)
 	})
 
 	note := c.completeNote(synced)
@@ -159,15 +160,16 @@ func (c *catchUp) reportComplete(ctx context.Context, parts []Partition) {
 	c.haltIdle()
 }
 
-// failOverNow fails a partition over before the switch moves the clients. It does nothing if the attempt no longer waits for the copies,
-// which spares an abandoned attempt a failover and a failback.
+// failOverNow fails a partition over before the switch moves the clients. It does nothing if the switch no longer waits for the partitions
+// to be copied. So an abandoned switch causes no needless failover and failback.
 func (c *catchUp) failOverNow(p Partition) {
 	if c.s.switchUndecided(c.drained) {
 		p.Stop()
 	}
 }
 
-// storeCheckpoints writes the partitions' checkpoints. It returns when they are all in the ledger, or when the switch attempt is over.
+// storeCheckpoints writes the partitions' mirroring positions to the ledger. It returns when they are all stored, or when the switch
+// attempt is over.
 func (c *catchUp) storeCheckpoints(ctx context.Context, parts []Partition) {
 	var begun time.Time
 	for c.s.switchUndecided(c.drained) {
@@ -185,8 +187,8 @@ func (c *catchUp) storeCheckpoints(ctx context.Context, parts []Partition) {
 	}
 }
 
-// completeNote builds the ledger note that tells the switch which of this instance's partitions are fully copied. It returns nil if the
-// note would cover no ledger partition, or would be too large. synced is nil if no groups were synced.
+// completeNote builds the ledger entry that reports to the switch which of this instance's partitions are fully copied. It returns nil if
+// the entry would cover no ledger partition, or would be too large. synced is nil if no groups were synced.
 func (c *catchUp) completeNote(synced *groups.SwitchSyncResult) *ledger.Note {
 	out := completenote.Complete{At: c.at, Except: map[string][]int32{}}
 	mine := c.s.co.Owned.Mine()

@@ -11,19 +11,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/switchover/completenote"
 )
 
-// After a switch has moved the clients, each instance fails its fully copied partitions over in chunks. A partition for which a client is
-// waiting fails over at once, because the instance that serves the client renews the partition's command.
+// After a switch has moved the clients, each instance fails its fully copied partitions over in chunks. If a client is waiting for a
+// partition, the instance that serves the client writes the partition's failover command again. That partition then fails over at once.
 
 const (
-	// chunkSize keeps a chunk so small that it doesn't delay a partition for which a client is waiting.
+	// chunkSize is how many idle partitions fail over together. It is small, so that a chunk doesn't delay a partition for which a client
+	// is waiting.
 	chunkSize = 400
 	// maxIdleInFirstChunk is the largest number of idle partitions that fail over together with the busy ones. A topic that is written in
 	// transactions may only seem idle, because new transactions wait while the switch is ARMED.
 	maxIdleInFirstChunk = 3 * chunkSize
-	// chunkTimeout keeps a partition without a leader from delaying the later chunks.
+	// chunkTimeout limits the wait for one chunk of partitions to fail over, so that a partition without a leader doesn't delay the later
+	// chunks.
 	chunkTimeout = 2 * time.Second
 	chunkPoll    = 10 * time.Millisecond
-	// idleFailoverDelay is how long a large number of idle partitions wait before they fail over, so that the clients can first find their
+	// idleFailoverDelay is how long the idle partitions wait before they fail over, if there are many. Meanwhile the clients can find their
 	// leaders and join their groups.
 	idleFailoverDelay = 3 * time.Second
 )
@@ -44,7 +46,8 @@ func (s *Mirror) watchDue(ctx context.Context) {
 func (s *Mirror) failOverDue(ctx context.Context) {
 	view := s.co.View
 	mine := s.co.Owned.Mine()
-	drained, _ := completenote.SourceEndsNote.Value(view, s.Name) // An error is ignored, because the note only decides the order.
+	// An error is ignored, because this ledger entry only decides which partitions fail over first.
+	drained, _ := completenote.SourceEndsNote.Value(view, s.Name)
 	due := func(written bool) (parts []*ledger.Partition) {
 		for topic := range view.Topics() {
 			if written != (drained.Ends[topic] != nil) {

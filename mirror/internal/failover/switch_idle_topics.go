@@ -12,8 +12,8 @@ import (
 // is ARMED. While clients wait, the instance checks only those partitions of idle topics that have changed. It halts the other partitions
 // after it has reported them as fully copied.
 
-// idleTopics is the set of topics whose partitions on this instance are all fully copied already before a switch. The switch skips these
-// topics while clients wait, which keeps the wait short.
+// idleTopics is the set of topics that need no copying during a switch, because their partitions on this instance are already fully copied.
+// The switch skips these topics while clients wait, which keeps the wait short.
 type idleTopics struct {
 	mu     sync.Mutex
 	names  map[string]bool
@@ -31,9 +31,9 @@ func (co *Coordinator) FindIdleTopics(mirror string) {
 	q := &idleTopics{names: co.View.Topics(), mine: co.Owned.Mine()}
 	s.Host.Changed(&q.cursor)
 	unsynced := s.Host.UnsyncedTopics()
-	shapes := s.cachedShapesRecords()
+	affectsRecords := s.cachedAffectsRecords()
 	maps.DeleteFunc(q.names, func(topic string, _ bool) bool {
-		busy := unsynced[topic] || shapes(topic)
+		busy := unsynced[topic] || affectsRecords(topic)
 		co.View.EachOf(topic, func(e *ledger.Partition) {
 			busy = busy || e.Record == nil || e.Record.Mirror != mirror
 			if !busy && q.mine[e.LedgerPartition] {

@@ -19,9 +19,10 @@ type idlePartitions struct {
 	numWithoutID int                // the number of idle partitions without a topic id
 	sorted       []*cachedPartition // all entries in the order of a full request, or nil
 
-	withLastEpoch   []*cachedPartition // idle partitions whose LastFetchedEpoch the broker may still have cached
-	lastDropAt      time.Time          // when dropLastEpochs last ran, or the last full request was built
-	lastDropRequest uint64             // the number of the request at that time
+	// withLastEpoch lists the idle partitions for which the broker may still have a LastFetchedEpoch cached.
+	withLastEpoch   []*cachedPartition
+	lastDropAt      time.Time // when dropLastEpochs last ran, or the last full request was built
+	lastDropRequest uint64    // the number of the request at that time
 }
 
 // AtEnd reports whether partition i of the request has no records at or beyond its fetch offset, according to the newest response about the
@@ -133,8 +134,8 @@ func (s *Session) queueEpochDrop(e *cachedPartition) {
 	if e.dropQueued {
 		return // The partition is in the list already.
 	}
-	// If the request has no LastFetchedEpoch, there is nothing to drop. If it has no CurrentLeaderEpoch, the LastFetchedEpoch must stay,
-	// because nothing else would reveal that a new leader has truncated the log.
+	// If the request has no LastFetchedEpoch, there is nothing to drop. If the request has no CurrentLeaderEpoch, the LastFetchedEpoch must
+	// stay. Nothing else would then reveal that a new leader has truncated the log.
 	if e.sent.LastEpoch >= 0 && e.sent.LeaderEpoch >= 0 && s.version >= lastEpochFrom {
 		e.dropQueued = true
 		s.withLastEpoch = append(s.withLastEpoch, e)

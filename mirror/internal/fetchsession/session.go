@@ -2,9 +2,11 @@
 // partitions that have changed. It does no I/O and reads no clock.
 //
 // The rules follow Kafka's FetchSession.scala. A broker reads every partition of the session for every request. It omits a partition from
-// the response if the partition has no records, no error and no diverging epoch, and if its high watermark and log start offset are the
-// same as in the last response (CachedPartition.maybeUpdateResponseData). An omission thus confirms these two offsets. It says nothing
-// about the last stable offset, so a session is continued only while the last stable offset of every partition equals its high watermark.
+// the response on two conditions (CachedPartition.maybeUpdateResponseData). The partition must have no records, no error and no diverging
+// epoch. And its high watermark and log start offset must be the same as in the last response.
+//
+// An omission thus confirms these two offsets, but says nothing about the last stable offset. So a session is continued only while the last
+// stable offset of every partition equals its high watermark.
 //
 // The caller can mark a partition that has no new records as idle ([Session.MarkIdle]). An idle partition stays in the session, and causes
 // no work in this package until a response reports a change in it.
@@ -48,15 +50,16 @@ type PartitionResponse = kmsg.FetchResponseTopicPartition
 // and the last response's offsets. It is used to build incremental requests, and to interpret omissions.
 type cachedPartition struct {
 	sent Partition
-	// lastRequest is the number of the last request for which the partition was wanted. lastResponse is the number of the last request
-	// whose response contained the partition. 0 means none.
+	// lastRequest is the number of the last request for which the caller listed the partition, or in which it stopped being idle.
+	// lastResponse is the number of the last request whose response contained the partition. 0 means none.
 	lastRequest, lastResponse uint64
 	index                     int // the partition's index in the request lastRequest
 	high, stable, start       int64
-	confirmable               bool // the result of the function confirmable for the last response
-	idle                      bool
-	dropQueued                bool // the partition is in Session.withLastEpoch
-	epochDropped              bool // the broker has cached the partition without its LastFetchedEpoch
+	// confirmable is true if a later response can confirm the last response's values by omitting the partition.
+	confirmable  bool
+	idle         bool
+	dropQueued   bool // the partition is in Session.withLastEpoch
+	epochDropped bool // the broker has cached the partition without its LastFetchedEpoch
 }
 
 func (e *cachedPartition) key() partkey.Key { return partkey.Of(e.sent.Topic, e.sent.Partition) }
@@ -75,7 +78,8 @@ type Session struct {
 	entries       map[partkey.Key]*cachedPartition
 	names         map[[16]byte]string
 	wanted        []*cachedPartition // the partitions that were wanted in the last request, by index
-	toForget      []*cachedPartition // partitions that are removed from the session unless the next request wants them
+	// toForget lists the partitions that are removed from the session, unless the caller lists them for the next request.
+	toForget []*cachedPartition
 
 	idlePartitions
 }
@@ -126,7 +130,9 @@ func (s *Session) BuildRequest(req *kmsg.FetchRequest, want []Partition, now tim
 func (s *Session) needsFull(req *kmsg.FetchRequest, same bool, now time.Time) bool {
 	switch {
 	case !s.incrementalOK:
-		return true // There is no session, the last response is missing, or a partition in that response was not [confirmable].
+		// There is no session, or the last response is missing. Or that response had a partition whose state an omission can't confirm,
+		// such as an error.
+		return true
 	case !same:
 		return true // The broker's cached offsets may belong to another log, so an omission would prove nothing.
 	case req.Version != s.version:
@@ -282,7 +288,7 @@ func (e *cachedPartition) changedBy(a *PartitionResponse) bool {
 	return a.HighWatermark != e.high || a.LogStartOffset != e.start
 }
 
-// confirmable reports whether a later response can confirm everything in a by omitting the partition.
+// confirmable reports whether a later response that omits the partition would imply that all values in the response a are unchanged.
 func confirmable(a *PartitionResponse) bool {
 	switch {
 	case a.ErrorCode != 0:

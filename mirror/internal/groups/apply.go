@@ -76,8 +76,8 @@ func (s *Sync) applyBatch(ctx context.Context, names []string, x syncPass) {
 	_ = g.Wait()
 }
 
-// classifyGroups updates two sets after groups were compared with the destination. Groups that need another comparison are added to
-// s.toCompare. Groups that would skip records after a failover are added to s.ahead.
+// classifyGroups runs after groups were compared with the destination. It adds the groups that need another comparison to s.toCompare. It
+// adds the groups that would skip records after a failover to s.ahead.
 func (s *Sync) classifyGroups(names []string, x syncPass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,9 +115,8 @@ func (g *groupState) each(scope func(*Partition) bool, f func(*offsetEntry)) {
 // decide compares a group's offsets from the source with its offsets on the destination, which are in ts. It returns what must be committed
 // and deleted. The caller must hold mu.
 //
-// Only an offset that counts as Lockstep's copy (isCopy) may be lowered or deleted on the destination.
-// +Sync.decide/standing fetchedOffset is one partition's result in the destination's OffsetFetch response: the committed offset, its
-// metadata and the error code.
+// An offset that a client may have committed on the destination is treated differently from one that Lockstep has copied (isCopy). Only a
+// copied offset follows a rewind or a deletion on the source.
 func (s *Sync) decide(g *groupState, ts []kmsg.OffsetFetchResponseGroupTopic, x syncPass) commitJob {
 	now := s.now()
 	type fetchedOffset struct {
@@ -241,26 +240,26 @@ func (s *Sync) decideEntry(g *groupState, e *offsetEntry, x syncPass) Decision {
 	}
 
 	p := e.part
-	k := e.facts(g.members, x.Overrides)
+	facts := e.facts(g.members, x.Overrides)
 	copyable := e.src.At >= 0 && !g.members // The source has an offset, and no member on the destination prevents a commit.
 	lastSyncOfSwitch := x.fenced
 	if lastSyncOfSwitch && copyable && p.copies.Has(g.name) {
-		// The ledger lists this offset as Lockstep's copy, so the checks before the switch have assumed that it will be overwritten.
-		// OriginSource makes sure that it is overwritten, even if it is above the source's offset. Otherwise the group would skip records.
-		k.Origin = OriginSource
+		// The ledger says that Lockstep has copied this offset. So the checks before the switch have assumed that the offset will be
+		// overwritten. OriginSource makes sure of that, even if the offset is above the source's. Otherwise the group would skip records.
+		facts.Origin = OriginSource
 	}
 	truncation := p.LowestTruncation(e.comparedCycle, e.dst)
 	if g.share {
 		truncation = -1 // A share group's offset was translated with the current log, so it already reflects any truncation.
 	}
-	d := Decide(e.src, e.dst, k, &p.bounds, truncation)
+	d := Decide(e.src, e.dst, facts, &p.bounds, truncation)
 
 	end, endKnown := s.barrier.ends[p.Key] // the source's high watermark and its leader epoch, if the source has returned them
 	beyondSourceEnd := end.epoch >= 0 && e.src.Epoch > end.epoch && e.src.At > end.offset
 	if endKnown && d.Reason == EpochUnknown && beyondSourceEnd {
 		// A commit normally waits until its leader epoch is mirrored (EpochUnknown). But the source's log has neither this offset nor
 		// this epoch, so the wait might never end. The commit is treated as one without an epoch.
-		d = Decide(Offset{e.src.At, -1}, e.dst, k, &p.bounds, truncation)
+		d = Decide(Offset{e.src.At, -1}, e.dst, facts, &p.bounds, truncation)
 	}
 
 	if g.share && d.Commit {
@@ -298,7 +297,8 @@ func (s *Sync) mayWrite(p *Partition) bool {
 	return s.stillOwns(p) && (s.o.SwitchDecided == nil || !s.o.SwitchDecided(p.Key))
 }
 
-// commit writes a job's offsets of the partitions that this instance still owns.
+// commit commits a job's offsets on the destination. It skips the partitions that this instance no longer mirrors, and those whose clients
+// a switch has decided to move.
 func (s *Sync) commit(ctx context.Context, j commitJob, x syncPass) {
 	var list []partitionCommit
 	var indexes []int

@@ -7,8 +7,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// truncation describes one truncation of a partition's copy: the offset from which records were hidden, and the sync cycle that noticed it.
-// It is kept to find the groups whose committed offsets lie above that offset and would skip records.
+// truncation describes one truncation of a partition's copy: the offset from which records were hidden, and when the sync of group offsets
+// noticed that. It is kept to find the groups that have committed beyond the truncation, and so would skip records.
 type truncation struct {
 	at int64
 	// upTo is where the log had ended before the truncation. It is known only for a truncation that was found from the ledger alone, and is
@@ -28,9 +28,9 @@ type Partition struct {
 	activeSlot *active.Entry[*Partition]
 	id         int32 // the sort key of a group's entries
 	dropped    bool  // another instance mirrors the partition now, or has mirrored it in the meantime
-	// ownershipSeq identifies the period of ownership in which all of this state was read. While a sync cycle waits for a lost source, this
-	// instance can lose the partition and get it back. That cycle must not overwrite the newer offsets that another instance has copied in
-	// the meantime.
+	// ownershipSeq changes whenever this instance takes the partition over. All of the state in this struct was read under the same value.
+	// While a sync cycle waits for an unreachable source, the partition can move to another instance and back. That cycle must not
+	// overwrite the newer offsets that the other instance has copied in the meantime.
 	ownershipSeq int64
 	bounds       Bounds
 	reason       Reason // why the partition's groups are not synced now, or 0
@@ -43,12 +43,13 @@ type Partition struct {
 	lastLog      *epoch.Log // the log at the newest Update during which the partition was mirrored
 	lastPosition int64      // the next offset to mirror, at the time of lastLog
 	truncations  []truncation
-	refill       Refill // the newest Refill, which is not applied to later truncations
+	refill       Refill // the Refill in the newest bounds, kept so that it is not applied again to a later truncation
 
-	blockedStart int64 // the source's newest log start offset that waits at the commit barrier, or 0
+	// the source's newest log start offset that waits for other partitions to catch up (at the commit barrier), or 0
+	blockedStart int64
 
 	copies       *groupreport.Copies // the ledger's list of the groups whose offsets Lockstep has copied, or nil
-	copiesLoaded bool                // the groups' entries have been marked as copies according to the ledger
+	copiesLoaded bool                // the ledger's list has been read, and the offsets in it have been marked as copied by Lockstep
 	// hadCopies is set if either cluster's ledger had a list of copied offsets when the lists were loaded. A new list must then be written
 	// even if it is empty.
 	hadCopies     bool
@@ -90,8 +91,8 @@ func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
 	resumed := p.lastSyncDone && !b.Final
 	if p.lastLog == nil || (at < 0 && resumed) {
 		// This is the first call, or the log shows no truncation (at < 0) since before the failover. A failback may nevertheless have
-		// truncated records that clients wrote to this cluster, and groups above that point would skip records. failbackTruncation finds
-		// such a truncation in the ledger.
+		// truncated records that clients wrote to the destination. Groups with an offset above that truncation would skip records.
+		// failbackTruncation finds such a truncation from the ledger's description of the log.
 		at, upTo = failbackTruncation(b.Log)
 	}
 	if resumed {
@@ -105,9 +106,9 @@ func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
 
 	inRefill := b.Refill.From <= at && at < b.Refill.To
 	if at >= 0 && b.Refill != p.refill && inRefill {
-		// Refill is the range of records that a failback has truncated although both clusters have them. They are mirrored again at the
-		// same offsets, so only the groups beyond that range are rewound (R7). A Refill that was seen before (p.refill) belongs to an
-		// earlier truncation.
+		// Refill is the range of records that a failback has truncated although both clusters have them. These records are mirrored again
+		// at the same offsets, so only the groups beyond that range are rewound (R7). If the same Refill was seen before (p.refill), it
+		// belongs to an earlier truncation and is ignored.
 		at = b.Refill.To
 	}
 	p.refill = b.Refill
@@ -124,8 +125,8 @@ func (p *Partition) Update(b Bounds, why Reason, cycle int32) {
 	p.lastPosition = b.Position
 }
 
-// LowestTruncation returns the lowest offset at which the log was truncated in a way that can affect dst, or -1. dst is a group's offset on
-// the destination, and comparedCycle is the sync cycle in which dst was last compared with the log.
+// LowestTruncation returns the offset of the lowest truncation that can affect dst, or -1. dst is a group's offset on the destination.
+// comparedCycle is the sync cycle in which dst was last compared with the log, and only later truncations count.
 func (p *Partition) LowestTruncation(comparedCycle int32, dst Offset) int64 {
 	lowest := int64(-1)
 	for _, c := range p.truncations {
@@ -135,7 +136,7 @@ func (p *Partition) LowestTruncation(comparedCycle int32, dst Offset) int64 {
 		case lowest >= 0 && c.at >= lowest:
 			// A truncation that is at least as low has been found already.
 		case c.upTo >= 0 && dst.At > c.upTo:
-			// The log had not reached the offset before this truncation, so the commit is not about the truncated records.
+			// Before this truncation, the log ended below the group's offset. So the commit doesn't refer to the truncated records.
 		default:
 			lowest = c.at
 		}

@@ -12,9 +12,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// This file implements the commit barrier. A consumer produces its output and then commits. If the commit were mirrored and the output were
-// not, a failover would lose that output for good. Lockstep can't know to which topics a group produces. So offsets wait until every
-// partition of the mirror is copied up to the high watermark that the source had after the offsets were read (R9).
+// This file implements the commit barrier, at which the source's group offsets wait before they are copied. A consumer produces its output
+// and then commits. If the commit were mirrored and the output were not, a failover would lose that output for good. Lockstep can't know to
+// which topics a group produces. So it reads the source's high watermarks after the offsets, and the offsets wait until every partition of
+// the mirror is copied that far (R9).
 //
 // But one partition must not block all groups for hours, so some partitions are exempt: offsets don't wait for them. A partition is exempt
 // at once during its first copy or a rebuild, and after a time limit if it is stuck. It stays exempt until it has caught up, and status
@@ -37,8 +38,8 @@ const (
 // CopyProgress describes up to which source offset a partition is mirrored, and the state of its mirroring. It is used to decide when group
 // offsets may be copied, because they wait until all partitions have caught up.
 type CopyProgress struct {
-	// Copied is the source offset below which all committed records are written to the copy or to the spool. For a partition that another
-	// instance mirrors, Copied equals Stored until withPeers adds the progress that the other instance has published.
+	// Copied is the source offset below which all committed records are written to the copy or to the spool. If another instance mirrors
+	// the partition, Copied is at first equal to Stored. withPeers raises it to the value that the other instance has published.
 	Copied int64
 	Stored int64 // the next offset to mirror according to the ledger, or -1
 	State  CopyState
@@ -47,10 +48,11 @@ type CopyProgress struct {
 	// Switched is set if a switch has moved the partition's clients. Such a partition is not in its first copy, and it resumes mirroring
 	// together with all other partitions.
 	Switched bool
-	// While a switch made the producers wait, the partition's checkpoint in the ledger was found to be at the source's end.
+	// Idle is set if a switch has found the partition fully copied. While the switch made producers wait, the position stored in the ledger
+	// was equal to the source's end.
 	Idle       bool
 	Owned      bool
-	StateEpoch int64 // the state epoch of the partition's ledger entry
+	StateEpoch int64 // the version number (state epoch) of the partition's state in the ledger
 }
 
 const (
@@ -64,15 +66,16 @@ const (
 	markerWait = 50 * time.Millisecond
 	// barrierWait is how long one sync cycle waits for the partitions to reach the source's high watermarks.
 	barrierWait = 100 * time.Millisecond
-	// maxRounds limits the rounds of the commit barrier, and so the memory for waiting offsets. Beyond the limit, newly read offsets join
-	// the newest round. The older rounds are unaffected, so they are still released one after another if the mirror lags steadily.
+	// maxRounds limits how many batches of offsets (rounds) wait for the mirror to catch up, and so limits their memory. Beyond the limit,
+	// newly read offsets join the newest round. The older rounds are unaffected, so they are still released one after another if the mirror
+	// lags steadily.
 	maxRounds = 4
 	// unknownEnd is the placeholder for a high watermark that the source did not return.
 	unknownEnd = math.MaxInt64
 )
 
-// barrierRound is a batch of group offsets and log start offsets from the source that wait together before they are copied. The batch is
-// released when all partitions are mirrored up to the high watermarks that the source had after the batch was read.
+// barrierRound is a batch of group offsets and log start offsets from the source that wait together before they are copied. After the batch
+// is read, Lockstep reads the source's high watermarks. The batch is released when all partitions are mirrored up to those high watermarks.
 type barrierRound struct {
 	offsets    map[*groupState][]blockedOffset
 	since      time.Time
@@ -81,14 +84,16 @@ type barrierRound struct {
 	// The round's offsets were committed after this time. The field is nil until the sync cycle that began the round has ended.
 	committedAfter *time.Time
 
-	starts      map[*Partition]int64
-	uncheckedAt time.Time // when the newest log start offset was added that releaseUnreadStarts has not checked yet, or zero
+	starts map[*Partition]int64
+	// uncheckedAt is when a log start offset was last added to the round. It is zero if releaseUnreadStarts has checked all of the round's
+	// log start offsets.
+	uncheckedAt time.Time
 }
 
 func (r *barrierRound) nonEmpty() bool { return len(r.offsets)+len(r.starts) > 0 }
 
-// blockedOffset is a group's commit for one partition that was read from the source and may not be copied yet. It waits until the records
-// that the group may have produced before the commit are mirrored.
+// blockedOffset is a group's commit for one partition, read from the source and not yet allowed to be copied. The group may have produced
+// records before the commit, and the commit waits until those records are mirrored.
 type blockedOffset struct {
 	part *Partition
 	sourceCommit
@@ -99,9 +104,9 @@ type blockedOffset struct {
 type requiredEnds map[partkey.Key]int64
 
 // dropReached removes the partitions that have reached their required end. It returns the highest CopyState among the remaining partitions.
-func (n requiredEnds) dropReached(reach map[partkey.Key]CopyProgress) (worst CopyState) {
+func (n requiredEnds) dropReached(progress map[partkey.Key]CopyProgress) (worst CopyState) {
 	for k, end := range n {
-		if r, ok := reach[k]; ok && r.Copied >= end {
+		if r, ok := progress[k]; ok && r.Copied >= end {
 			delete(n, k)
 		} else {
 			worst = max(worst, r.State)
@@ -110,8 +115,8 @@ func (n requiredEnds) dropReached(reach map[partkey.Key]CopyProgress) (worst Cop
 	return worst
 }
 
-// lagState tracks whether one partition's copy lags behind the source, and for how long it has been stuck. It is used to decide whether
-// group offsets must wait for the partition, or whether the partition is exempt.
+// lagState tracks whether one partition's copy lags behind the source, and for how long it has been stuck. Group offsets are normally
+// copied only after all partitions have caught up. lagState decides whether this partition is exempt from that rule.
 type lagState struct {
 	paused      bool
 	exempt      bool
@@ -139,14 +144,14 @@ func (st *lagState) stuckTooLong(now time.Time) bool {
 // A retry that fails again doesn't count as progress.
 func (st *lagState) track(r CopyProgress, end int64, now time.Time) {
 	if r.State == Paused && end != unknownEnd {
-		// If the end is unknown, the source may have deleted the topic, so a paused partition can become exempt after all.
+		// A paused partition is never exempt, unless its end is unknown. An unknown end may mean that the source has deleted the topic.
 		*st = lagState{paused: true, exemptUntil: unknownEnd, copied: r.Copied}
 		return
 	}
 
 	progressed := r.Copied != st.copied && r.State == Copying
 	if r.Copied >= end || progressed {
-		// The partition has caught up or is being copied again, so the offsets of a failover wait for it again.
+		// The partition has caught up or is being copied again. So if it fails over, group offsets wait for it again.
 		st.givenUp = false
 	}
 	if r.Copied != st.copied || r.Copied >= end || r.State >= FailingOver {
@@ -165,101 +170,104 @@ func (st *lagState) track(r CopyProgress, end int64, now time.Time) {
 		st.givenUp = true
 		st.exemptUntil = unknownEnd
 	} else if st.exempt && r.State == Copying {
-		// The exemption ends at a fixed offset, which the partition can reach even if it always lags a little.
+		// Offsets wait for the partition again once it has reached a fixed offset. The partition can reach a fixed offset even if it always
+		// lags a little.
 		st.exemptUntil = min(st.exemptUntil, end)
 		st.exempt = r.Copied < st.exemptUntil
 	}
 }
 
-// commitBarrier is the queue in which group offsets from the source wait before they are committed on the destination. It releases an
-// offset only when the records that the group may have produced before the commit are mirrored, so that a failover can't lose those
-// records.
+// commitBarrier is the queue in which group offsets from the source wait before they are committed on the destination. A group may have
+// produced records before its commit. The queue releases the commit only when those records are mirrored, so that a failover can't lose
+// them.
 type commitBarrier struct {
 	rounds    []*barrierRound // oldest first
 	lagStates map[partkey.Key]*lagState
 	observed  time.Time
 	skip      skipPeriod // the period in which Sync.observe need not check the partitions again
-	// The source's high watermarks could change which partitions are exempt, because an exempt partition is catching up or a partition is
-	// stalled.
+	// needsEnds is set if the source's high watermarks could change which partitions the offsets wait for. That is the case while a
+	// partition is stalled, or while a partition that offsets don't wait for (exempt) is catching up.
 	needsEnds bool
 	running   bool                      // at least one partition of the mirror is not STOPPED
 	ends      map[partkey.Key]sourceEnd // the high watermarks in the source's newest response
-	// the oldest released round with an offset beyond the known end of the copy; see Sync.releaseRounds
+	// clampedRound is the oldest released round with an offset beyond the known end of the copy. Only the next sync cycle can write such an
+	// offset in full; see Sync.releaseRounds.
 	clampedRound *barrierRound
-	exemptBehind []partkey.Key // the exempt partitions that were behind those high watermarks
+	exemptBehind []partkey.Key // the partitions that are behind the high watermarks in ends, but that offsets don't wait for
 
 	sourceStarts map[partkey.Key]sourceEnd // the source's log start offsets, as readSourceStarts has read them
 }
 
-// add puts a group's offsets that have not been released yet into the newest round.
-func (t *commitBarrier) add(g *groupState, x syncPass, now time.Time) {
-	var held []blockedOffset
+// add puts a group's newly read offsets into the newest round, which is a batch of offsets that wait together. Offsets that were released
+// already are skipped.
+func (b *commitBarrier) add(g *groupState, x syncPass, now time.Time) {
+	var blocked []blockedOffset
 	for i := range g.entries {
 		if e := &g.entries[i]; e.blocked && x.acceptsCommits(e.part) {
-			held = append(held, blockedOffset{e.part, e.read})
+			blocked = append(blocked, blockedOffset{e.part, e.read})
 		}
 	}
-	if len(held) > 0 {
-		t.openRound(now).offsets[g] = held
+	if len(blocked) > 0 {
+		b.openRound(now).offsets[g] = blocked
 	}
 }
 
-// openRound returns the round to which further offsets are added, and starts a new round if needed. The source's high watermarks must be
-// read anew for the returned round.
-func (t *commitBarrier) openRound(now time.Time) *barrierRound {
-	if t.needsNewRound() {
-		t.rounds = append(t.rounds, &barrierRound{offsets: map[*groupState][]blockedOffset{}, starts: map[*Partition]int64{}, since: now})
+// openRound returns the round (a batch of waiting offsets) to which further offsets are added, and starts a new round if needed.
+// Afterwards, the source's high watermarks must be read anew for that round.
+func (b *commitBarrier) openRound(now time.Time) *barrierRound {
+	if b.needsNewRound() {
+		b.rounds = append(b.rounds, &barrierRound{offsets: map[*groupState][]blockedOffset{}, starts: map[*Partition]int64{}, since: now})
 	}
-	r := t.rounds[len(t.rounds)-1]
+	r := b.rounds[len(b.rounds)-1]
 	r.endsReadAt = time.Time{}
 	return r
 }
 
-// needsNewRound reports whether further offsets get a round of their own, instead of joining the newest one.
-func (t *commitBarrier) needsNewRound() bool {
-	n := len(t.rounds)
+// needsNewRound reports whether further offsets start a new batch of waiting offsets (a round), instead of joining the newest batch.
+func (b *commitBarrier) needsNewRound() bool {
+	n := len(b.rounds)
 	switch {
 	case n == 0:
 		return true
-	case t.rounds[n-1].endsReadAt.IsZero():
+	case b.rounds[n-1].endsReadAt.IsZero():
 		// The source's high watermarks have not been read for the newest round yet, so they will cover these offsets too.
 		return false
 	case n >= maxRounds:
 		return false // Another round would take too much memory.
 	}
 	// Adding offsets to a round makes the round wait for newer high watermarks. That would delay the offsets that are in the round already.
-	return t.rounds[n-1].nonEmpty()
+	return b.rounds[n-1].nonEmpty()
 }
 
 // observe updates which partitions are exempt, which means that offsets don't wait for them. The map must contain all partitions of the
 // mirror.
-func (t *commitBarrier) observe(reach map[partkey.Key]CopyProgress, now time.Time) {
-	maps.DeleteFunc(t.lagStates, func(k partkey.Key, _ *lagState) bool {
-		_, ok := reach[k]
+func (b *commitBarrier) observe(progress map[partkey.Key]CopyProgress, now time.Time) {
+	maps.DeleteFunc(b.lagStates, func(k partkey.Key, _ *lagState) bool {
+		_, ok := progress[k]
 		return !ok
 	})
-	t.observed = now
-	t.skip = skipPeriod{}
-	t.running = false
-	t.needsEnds = false
-	t.observeSome(reach)
+	b.observed = now
+	b.skip = skipPeriod{}
+	b.running = false
+	b.needsEnds = false
+	b.observeSome(progress)
 }
 
 // observeSome is like observe, but accepts a map with only some of the mirror's partitions.
-func (t *commitBarrier) observeSome(reach map[partkey.Key]CopyProgress) {
-	first := t.lagStates == nil
+func (b *commitBarrier) observeSome(progress map[partkey.Key]CopyProgress) {
+	first := b.lagStates == nil
 	if first {
-		t.lagStates = map[partkey.Key]*lagState{}
+		b.lagStates = map[partkey.Key]*lagState{}
 	}
-	for k, r := range reach {
-		st := t.lagStates[k]
+	for k, r := range progress {
+		st := b.lagStates[k]
 		if st == nil {
 			// A first copy may take hours, so no offsets wait for it. A partition is in its first copy if it has appeared since the first
 			// call, or has no position in the ledger. The exception is a partition whose clients a switch has moved, because it already has
 			// its records.
 			firstCopy := !r.Switched && (!first || r.Stored < 0)
 			st = &lagState{exempt: firstCopy, exemptUntil: unknownEnd}
-			t.lagStates[k] = st
+			b.lagStates[k] = st
 		}
 		st.paused = r.State == Paused
 		failedOver := r.State == FailedOver && !r.Switched
@@ -269,23 +277,24 @@ func (t *commitBarrier) observeSome(reach map[partkey.Key]CopyProgress) {
 			st.exemptUntil = unknownEnd
 		}
 
-		// needsEnds causes the source's high watermarks to be read even while no offset waits. They can show that an exempt partition has
-		// caught up, or that a stalled partition has lagged for long enough to become exempt.
+		// needsEnds causes the source's high watermarks to be read even while no offset waits. They can show that a partition has caught
+		// up, so that offsets must wait for it again. They can also show that a stalled partition has lagged for so long that offsets
+		// should no longer wait for it.
 		catchingUp := st.exempt && r.State == Copying
 		stalled := !st.givenUp && r.State == Stalled
-		t.needsEnds = t.needsEnds || catchingUp || stalled
-		t.running = t.running || r.State != FailedOver
+		b.needsEnds = b.needsEnds || catchingUp || stalled
+		b.running = b.running || r.State != FailedOver
 	}
 }
 
-// readEnds reads the source's high watermarks, and stores them as the ends that the commit barrier's newest round waits for. x selects the
-// partitions whose offsets the caller is about to write.
-func (s *Sync) readEnds(ctx context.Context, reach map[partkey.Key]CopyProgress, x syncPass) {
-	t := &s.barrier
-	// Offsets wait for a STOPPED partition only if they belong to the same failover. failovers holds the ids of the failovers whose
-	// partitions are still waited for.
+// readEnds reads the source's high watermarks. The newest batch of waiting offsets (round) then waits until the partitions are mirrored up
+// to those high watermarks. x selects the partitions whose offsets the caller is about to write.
+func (s *Sync) readEnds(ctx context.Context, progress map[partkey.Key]CopyProgress, x syncPass) {
+	b := &s.barrier
+	// Offsets wait for a STOPPED partition only if their own partition is part of the same failover. failovers holds the ids of the
+	// failovers whose partitions still count for that wait.
 	failovers := map[int64]bool{}
-	for k, r := range reach {
+	for k, r := range progress {
 		p := s.find(k.Topic, k.Partition)
 		switch {
 		case r.FailoverID == 0:
@@ -296,12 +305,13 @@ func (s *Sync) readEnds(ctx context.Context, reach map[partkey.Key]CopyProgress,
 			failovers[r.FailoverID] = true // The partition is STOPPED, but the caller is about to write its offsets.
 		}
 	}
-	keys := slices.DeleteFunc(slices.Collect(maps.Keys(reach)), func(k partkey.Key) (leftOut bool) {
-		if reach[k].Idle {
-			return true // No offset has to wait for it: a switch makes its producers wait, and has found it fully copied.
+	keys := slices.DeleteFunc(slices.Collect(maps.Keys(progress)), func(k partkey.Key) (leftOut bool) {
+		if progress[k].Idle {
+			// No offset has to wait for the partition, because a switch has found it fully copied and makes its producers wait.
+			return true
 		}
 		// A partition of an earlier failover is left out, because it will never reach the source's end.
-		return reach[k].State == FailedOver && !failovers[reach[k].FailoverID]
+		return progress[k].State == FailedOver && !failovers[progress[k].FailoverID]
 	})
 
 	ends := s.src.listOffsets(ctx, keys, latest)
@@ -313,18 +323,18 @@ func (s *Sync) readEnds(ctx context.Context, reach map[partkey.Key]CopyProgress,
 	}
 
 	s.dropTruncatedEnds(ctx, ends, x)
-	t.ends = ends
-	t.exemptBehind = nil
+	b.ends = ends
+	b.exemptBehind = nil
 	if x.fenced {
-		t.observeSome(reach)
+		b.observeSome(progress)
 	} else {
-		t.observe(reach, s.now())
+		b.observe(progress, s.now())
 	}
 
 	need := requiredEnds{}
 	for _, k := range keys {
-		r := reach[k]
-		st := t.lagStates[k]
+		r := progress[k]
+		st := b.lagStates[k]
 		end := int64(unknownEnd)
 		if e, known := ends[k]; known {
 			end = e.offset
@@ -334,45 +344,46 @@ func (s *Sync) readEnds(ctx context.Context, reach map[partkey.Key]CopyProgress,
 		case r.Copied >= end:
 			// The copy has all records that the source has.
 		case st.exempt && (r.FailoverID == 0 || st.givenUp):
-			// Offsets don't wait for an exempt partition. While the partition is being failed over, they do wait, unless it has been stuck
-			// for too long (givenUp).
-			t.exemptBehind = append(t.exemptBehind, k)
+			// The partition is exempt, so offsets don't wait for it. The exemption doesn't apply during the partition's own failover,
+			// unless the partition has been stuck for too long (givenUp).
+			b.exemptBehind = append(b.exemptBehind, k)
 		default:
 			need[k] = end
 		}
 	}
 
 	s.readSourceStarts(ctx, need)
-	if n := len(t.rounds); n > 0 && t.rounds[n-1].endsReadAt.IsZero() {
-		newest := t.rounds[n-1]
+	if n := len(b.rounds); n > 0 && b.rounds[n-1].endsReadAt.IsZero() {
+		newest := b.rounds[n-1]
 		newest.endsReadAt = s.now()
 		newest.required = need
 	}
 }
 
-// release releases the commit barrier's rounds whose partitions have caught up. After reading the high watermarks for a new round, it waits
-// up to the given time for the partitions. It sends requests to the source only if setSourceUp is set.
+// release releases the batches of waiting offsets (rounds) for which all partitions have caught up. After reading the source's high
+// watermarks for a new round, it waits up to the given time for the partitions. It sends requests to the source only if sourceUp is set.
 func (s *Sync) release(ctx context.Context, x syncPass, sourceUp bool, wait time.Duration) {
-	t := &s.barrier
+	b := &s.barrier
 	now := s.now()
 	if !sourceUp {
-		// An outage of the source must not make a partition exempt, because offsets have to wait for the backlog after the outage.
-		for _, st := range t.lagStates {
+		// The partitions don't count as stuck while the source is down. Otherwise offsets would no longer wait for them, and would overtake
+		// the backlog after the outage.
+		for _, st := range b.lagStates {
 			st.stuckSince = time.Time{}
 			st.failed = false
 		}
 	}
-	if len(t.rounds) == 0 {
-		if reach := s.observe(); reach != nil && sourceUp && s.hasGroups.Load() {
-			s.readEnds(ctx, reach, x)
+	if len(b.rounds) == 0 {
+		if progress := s.observe(); progress != nil && sourceUp && s.hasGroups.Load() {
+			s.readEnds(ctx, progress, x)
 		}
 		return
 	}
 
 	// The high watermarks are read again for old rounds too, because a high watermark can fall and a partition can become exempt. When a
 	// round is released, all older rounds are released with it.
-	if last := t.rounds[len(t.rounds)-1]; sourceUp && now.Sub(last.endsReadAt) >= retryPause {
-		t.openRound(now)
+	if last := b.rounds[len(b.rounds)-1]; sourceUp && now.Sub(last.endsReadAt) >= retryPause {
+		b.openRound(now)
 		backoff.Sleep(ctx, markerWait)
 		s.readEnds(ctx, s.copyProgress(), x)
 	} else {
@@ -380,9 +391,9 @@ func (s *Sync) release(ctx context.Context, x syncPass, sourceUp bool, wait time
 	}
 
 	for until := time.Now().Add(wait); ; backoff.Sleep(ctx, barrierWait/4) {
-		worst := s.passRounds(s.copyProgress(), x)
+		worst := s.releaseReadyRounds(s.copyProgress(), x)
 		switch {
-		case len(t.rounds) == 0:
+		case len(b.rounds) == 0:
 			return // All rounds have been released.
 		case worst >= FailingOver:
 			// The newest round waits for a partition that is STOPPING or STOPPED. Such a partition mirrors nothing more, so waiting is
@@ -394,18 +405,18 @@ func (s *Sync) release(ctx context.Context, x syncPass, sourceUp bool, wait time
 	}
 }
 
-// passRounds releases the rounds whose required ends have all been reached. It returns the highest CopyState among the partitions that the
-// newest round still waits for.
-func (s *Sync) passRounds(reach map[partkey.Key]CopyProgress, x syncPass) (worst CopyState) {
+// releaseReadyRounds releases each batch of waiting offsets (round) whose partitions have all reached the required high watermarks. It
+// returns the highest CopyState among the partitions that the newest round still waits for.
+func (s *Sync) releaseReadyRounds(progress map[partkey.Key]CopyProgress, x syncPass) (worst CopyState) {
 	passed, jumps := 0, 0
 	for i, r := range s.barrier.rounds {
-		worst = r.required.dropReached(reach)
+		worst = r.required.dropReached(progress)
 		switch {
 		case r.endsReadAt.IsZero():
 			// The source's high watermarks have not been read, so the round's required ends are not known yet.
 		case len(r.required) == 0:
 			passed = i + 1
-		case s.barrier.onlyOvertaken(r.required, reach):
+		case s.barrier.onlyOvertaken(r.required, progress):
 			jumps = i + 1
 		}
 	}
@@ -415,9 +426,10 @@ func (s *Sync) passRounds(reach map[partkey.Key]CopyProgress, x syncPass) (worst
 			if i < passed {
 				return true // The whole round is released.
 			}
-			// If a new log start lies above all that is mirrored, the partition's mirroring halts until that log start is released. The
-			// rounds below the index jumps wait only for such halted partitions, and would wait for ever. So their log starts are released
-			// before their group offsets. A failed-over partition mirrors nothing more, so its log start need not be released early.
+			// If a new log start lies above all that is mirrored, the partition's mirroring halts until that log start is released. A round
+			// that waits only for such halted partitions would wait for ever. jumps counts the rounds up to the newest such round. Their
+			// log starts that halt a partition are released before their group offsets. A failed-over partition mirrors nothing more, so
+			// its log start need not be released early.
 			jumpsAhead := i < jumps && overtakes(p, start)
 			return jumpsAhead && !p.lastSyncDone
 		})
@@ -426,7 +438,7 @@ func (s *Sync) passRounds(reach map[partkey.Key]CopyProgress, x syncPass) (worst
 	return worst
 }
 
-// releaseRounds releases the offsets of the n oldest rounds.
+// releaseRounds releases the n oldest batches of waiting offsets (rounds), so that the offsets can be committed on the destination.
 //
 // A sync cycle reads the ends of the copies first, and only then reads the commits and waits for their records. So a released offset can
 // lie beyond the known end of the copy. Such an offset is lowered to that end, and only the next cycle writes its full value. The oldest

@@ -166,7 +166,7 @@ func (c *groupClient) forgetCoordinator(group string, err error) {
 	case errors.Is(err, context.Canceled):
 		return // Lockstep has cancelled the request, which says nothing about the coordinator.
 	case errors.As(err, &ke) && !errors.Is(err, kerr.NotCoordinator) && !errors.Is(err, kerr.CoordinatorNotAvailable):
-		return // The broker has responded with an error that doesn't mean that the coordinator has moved.
+		return // The broker has responded with some other error, so it is still the group's coordinator.
 	}
 	c.mu.Lock()
 	delete(c.coords, group)
@@ -347,14 +347,14 @@ func (c *groupClient) commit(ctx context.Context, group string, as seats.Name, l
 		p.Metadata = x.meta
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
-	return c.changeOffsets(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
+	return c.changeOffsets(ctx, group, list, func(broker int32, onResult func(string, int32, error) bool) error {
 		r, err := c.cl.Broker(int(broker)).Request(ctx, req)
 		if err != nil {
 			return err
 		}
 		for _, t := range r.(*kmsg.OffsetCommitResponse).Topics {
 			for _, p := range t.Partitions {
-				if err := kerr.ErrorForCode(p.ErrorCode); tell(t.Topic, p.Partition, err) && err != nil {
+				if err := kerr.ErrorForCode(p.ErrorCode); onResult(t.Topic, p.Partition, err) && err != nil {
 					c.forgetCoordinator(group, err)
 				}
 			}
@@ -370,7 +370,7 @@ func (c *groupClient) changeOffsets(
 	ctx context.Context,
 	group string,
 	list []partitionCommit,
-	send func(broker int32, tell func(topic string, partition int32, err error) bool) error,
+	send func(broker int32, onResult func(topic string, partition int32, err error) bool) error,
 ) []error {
 	errs := make([]error, len(list))
 	fail := func(err error) []error {
@@ -384,14 +384,14 @@ func (c *groupClient) changeOffsets(
 	if err := failed[group]; err != nil {
 		return fail(err)
 	}
-	place := map[partkey.Key]int{}
+	indexOf := map[partkey.Key]int{}
 	for i := range list {
-		place[list[i].Key] = i
+		indexOf[list[i].Key] = i
 		errs[i] = kerr.CoordinatorNotAvailable // This error stays if the response omits the partition.
 	}
 	for broker := range at {
 		err := send(broker, func(topic string, partition int32, err error) bool {
-			i, ok := place[partkey.Of(topic, partition)]
+			i, ok := indexOf[partkey.Of(topic, partition)]
 			if ok {
 				errs[i] = err
 			}

@@ -12,11 +12,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// For each partition, a ledger note lists the groups whose offsets on the destination Lockstep has copied from the source. With this note,
-// an instance that was down can still apply a rewind or a deletion that happened on the source in the meantime. The note also keeps the
-// instance from changing offsets that clients have committed.
+// For each partition, a note in the ledger lists the groups whose offsets Lockstep has copied from the source. Suppose that a group is
+// rewound or deleted on the source while the instance is down. With the note, the instance can still apply that change afterwards. The note
+// also keeps the instance from changing offsets that clients have committed on the destination.
 
-// copiesRate limits the bytes per second that the notes about copied offsets add to the ledger.
+// copiesRate limits the bytes per second that are written to the ledger to list which group offsets Lockstep has copied.
 const copiesRate = 100 << 10
 
 // sourceLedgerTries is how often Lockstep tries to read the list of copied offsets from the source's ledger. If all tries fail, the
@@ -40,8 +40,8 @@ func (e *offsetEntry) setCopy(isCopy bool) {
 // of those offsets to the read schedule, because the source may no longer list the groups.
 func (s *Sync) loadCopies(ctx context.Context, x syncPass, limit time.Duration) {
 	s.loadCopiesDue = time.Time{}
-	var theirs ledger.Notes
-	var theirErr error
+	var sourceNotes ledger.Notes
+	var sourceErr error
 	sourceRead := false
 	noted := map[*Partition][]*groupreport.Copies{}
 	for p := range s.parts {
@@ -51,26 +51,26 @@ func (s *Sync) loadCopies(ctx context.Context, x syncPass, limit time.Duration) 
 
 		own := groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
 		all := []*groupreport.Copies{own}
-		// After a failback, the source's ledger lists the offsets that were copied from this cluster. The originals of those offsets now
-		// count as copies.
+		// Before a failback, offsets were copied in the opposite direction, and the source's ledger lists them. Their originals on the
+		// destination now count as Lockstep's copies.
 		if (own == nil || own.Failover != nil) && s.o.SourceNotes != nil {
 			if !sourceRead {
-				asking, cancel := context.WithTimeout(ctx, limit)
-				theirs, theirErr = s.o.SourceNotes(asking)
+				reqCtx, cancel := context.WithTimeout(ctx, limit)
+				sourceNotes, sourceErr = s.o.SourceNotes(reqCtx)
 				cancel()
-				if theirErr == nil {
+				if sourceErr == nil {
 					s.sourceLedgerFailures = 0
 				} else if ctx.Err() == nil {
 					s.sourceLedgerFailures++
 				}
 			}
 			sourceRead = true
-			if theirErr != nil && s.sourceLedgerFailures < sourceLedgerTries {
+			if sourceErr != nil && s.sourceLedgerFailures < sourceLedgerTries {
 				s.loadCopiesDue = s.now().Add(loadCopiesPause)
 				continue
 			}
-			if theirErr == nil && theirs != nil {
-				all = append(all, groupreport.ReadCopies(theirs, p.Topic, p.Partition))
+			if sourceErr == nil && sourceNotes != nil {
+				all = append(all, groupreport.ReadCopies(sourceNotes, p.Topic, p.Partition))
 			}
 		}
 
@@ -103,7 +103,7 @@ func (s *Sync) markCopies(noted map[*Partition][]*groupreport.Copies) {
 			// The mirror selects the group, although the source may no longer list it.
 			names[groupreport.HashOf(name)] = name
 		case w != nil && w.share == l.share:
-			// Both are share groups, or neither is. A group of the other kind only has the same name, and is no copy.
+			// The groups on the two clusters are of the same kind. If only one of them is a share group, they merely have the same name.
 			names[groupreport.HashOf(name)] = name
 		}
 	}
@@ -133,9 +133,9 @@ func (s *Sync) markCopies(noted map[*Partition][]*groupreport.Copies) {
 	s.plan.sweep = slices.Concat(slices.Sorted(maps.Keys(adopted)), s.plan.sweep)
 }
 
-// saveNewCopies lists offsets as copies in the ledger before they are committed for the first time. In the opposite order, a crash could
-// leave a committed offset unlisted. The partition's next owner would treat that offset as a client's, and keep it when the group is
-// deleted on the source. A failover skips this step to save time.
+// saveNewCopies stores in the ledger that Lockstep has copied some offsets, before those offsets are committed for the first time. In the
+// opposite order, a crash could leave a committed offset unlisted. The next instance to mirror the partition would treat that offset as a
+// client's, and keep it when the group is deleted on the source. A failover skips this step to save time.
 func (s *Sync) saveNewCopies(ctx context.Context, jobs []commitJob) {
 	fresh := false
 	s.mu.Lock()
@@ -153,13 +153,13 @@ func (s *Sync) saveNewCopies(ctx context.Context, jobs []commitJob) {
 	}
 }
 
-// keptCopies returns the entries that a partition's next note about copied offsets keeps from the previous note. It returns nil if the next
-// note can't be written yet. After a failover, the note keeps all entries and only gains the offsets that are written later, because a
-// failback needs to know which offsets the failover copied.
+// keptCopies returns the part of the ledger's list of a partition's copied offsets that the next version of the list must keep. It returns
+// nil if the next version can't be written yet. After a failover, the list keeps all entries, because a failback needs to know which
+// offsets the failover copied. The list then only gains the offsets that are written later.
 func (s *Sync) keptCopies(p *Partition) map[groupreport.Hash]int64 {
 	if p.failedOver() {
 		p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
-		if kept, stopped := p.copies.AllAtFailover(p.bounds.Log); stopped || !p.copiesLoaded {
+		if kept, sameFailover := p.copies.AllAtFailover(p.bounds.Log); sameFailover || !p.copiesLoaded {
 			return kept
 		}
 	}
@@ -169,8 +169,8 @@ func (s *Sync) keptCopies(p *Partition) map[groupreport.Hash]int64 {
 	return map[groupreport.Hash]int64{}
 }
 
-// changedCopies returns the new content of each note about copied offsets that must be written now. failingOver holds the partitions that
-// are being failed over, and is nil at other times.
+// changedCopies returns, for each partition, the new list of copied offsets that must be written to the ledger now. failingOver holds the
+// partitions that are being failed over, and is nil at other times.
 func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Copies {
 	groups := map[*Partition]map[groupreport.Hash]int64{}
 	for _, p := range s.activeParts() {
@@ -190,7 +190,8 @@ func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Co
 		for i := range g.entries {
 			e := &g.entries[i]
 			if _, kept := groups[e.part][h]; e.isCopy && groups[e.part] != nil && !kept {
-				// With either offset, the group would continue at the log start.
+				// The source's offset was raised to the copy's log start. That counts as equal, because with either offset the group
+				// continues at the log start.
 				raised := e.read.At < e.dst.At && e.dst.At <= e.part.bounds.Start
 				groups[e.part][h] = -1
 				if e.dst.At == e.read.At || raised {
@@ -209,8 +210,8 @@ func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Co
 			failover = groupreport.FailoverOf(p.bounds.Log)
 		}
 		c := groupreport.NewCopies(of, failover)
-		// p.copies is the note that the ledger has now. An empty note is needed only to replace that note, or a note that was loaded from
-		// either cluster's ledger (hadCopies).
+		// p.copies is the list of copied offsets that the ledger has now. An empty list is written only to replace an earlier list: either
+		// p.copies, or a list that was loaded from one of the clusters' ledgers (hadCopies).
 		needless := p.copies == nil && len(of) == 0 && !p.hadCopies
 		if reflect.DeepEqual(c, p.copies) || needless {
 			p.copiesUnsaved = false
@@ -223,8 +224,8 @@ func (s *Sync) changedCopies(failingOver partSet) map[*Partition]*groupreport.Co
 	return changed
 }
 
-// copiesNoteDue reports whether a changed note about a partition's copied offsets should be written now. failingOver holds the partitions
-// that are being failed over, and is nil at other times.
+// copiesNoteDue reports whether a change to a partition's list of copied offsets should be written to the ledger now. failingOver holds the
+// partitions that are being failed over, and is nil at other times.
 func (s *Sync) copiesNoteDue(p *Partition, failingOver partSet) bool {
 	switch {
 	case failingOver[p]:
@@ -238,8 +239,8 @@ func (s *Sync) copiesNoteDue(p *Partition, failingOver partSet) bool {
 	return isMirrored(p) && !s.now().Before(s.copiesDue)
 }
 
-// saveCopies writes the notes about copied offsets that have changed. The notes of the partitions in failingOver are written without delay,
-// because a failback may read them right after the failover.
+// saveCopies writes the changed lists of copied offsets to the ledger. The lists of the partitions in failingOver are written without
+// delay, because a failback may read them right after the failover.
 func (s *Sync) saveCopies(ctx context.Context, failingOver partSet) {
 	var notes []*ledger.Note
 	saved := s.changedCopies(failingOver)

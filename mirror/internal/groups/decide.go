@@ -10,7 +10,7 @@ import (
 // not. It appears in the log, as a metric label, and in the output of `lockstep describe`.
 type Reason uint8
 
-// These are the values of Reason. All except Synced and BeforeBegin mean that the source's offset is not committed.
+// These are the values of Reason. All except Synced and BeforeBegin mean that nothing is committed on the destination.
 const (
 	Synced                 Reason = iota + 1
 	HasMembers                    // the group has members on the destination
@@ -27,8 +27,9 @@ const (
 	DestinationUnavailable        // the destination's coordinator doesn't respond
 	Refused                       // the destination refuses the commit; the error says why
 	ShareUnsupported              // one of the clusters can't describe or alter share groups' offsets
-	OutputBehind                  // the offset waits until the records are mirrored that the source had when the offset was read (R9)
-	BeforeBegin                   // the source's offset lies before the copy's start, so the copy's start is committed instead
+	// the offset waits until the mirror has copied all records that the source had when the offset was read (R9)
+	OutputBehind
+	BeforeBegin // the source's offset lies before the copy's start, so the copy's start is committed instead
 	reasonEnd
 )
 
@@ -62,18 +63,21 @@ func (o Offset) withEpochOnlyIf(own Offset) Offset {
 // Bounds is a snapshot of a partition's copy: its start and end offsets, its leader epochs and whether it is failed over. It is taken once
 // per sync cycle, and all groups' committed offsets of the partition are checked against it.
 type Bounds struct {
-	Log        *epoch.Log
-	Start      int64 // the log start offset that clients see
-	End        int64 // the offset after the last record that clients see
-	Position   int64 // the first source offset that is not mirrored; at least End
-	Verified   int32 // a leader epoch in which the source has confirmed that its log matches the copy up to Position, or -1
-	Final      bool  // End was read again for the failover, and won't change
-	FailedOver bool  // the partition is STOPPED, and clients have written any records above End
+	Log      *epoch.Log
+	Start    int64 // the log start offset that clients see
+	End      int64 // the offset after the last record that clients see
+	Position int64 // the first source offset that is not mirrored; at least End
+	// Verified is a leader epoch in which the source has confirmed that its log matches the copy up to Position. It is -1 if there is no
+	// such epoch.
+	Verified   int32
+	Final      bool // End was read again for the failover, and won't change
+	FailedOver bool // the partition is STOPPED, and clients have written any records above End
 	Rebuild    Rebuild
 	Refill     Refill
 
-	Omitted   int64    // how many offsets below Start the source still has
-	NextStart int64    // the source's log start offset while it waits at the commit barrier, otherwise 0
+	Omitted int64 // how many offsets below Start the source still has
+	// the source's new log start offset while it waits for other partitions to catch up (at the commit barrier), otherwise 0
+	NextStart int64
 	TopicID   [16]byte // the id of the source's topic that was mirrored; zero if the topic has no id
 	Replaced  bool     // the source now has another topic of the same name, whose offsets don't apply to this copy
 	// The partition fails over after a switch has decided to move the clients, so its groups may already be committing on the destination.
@@ -85,18 +89,20 @@ type Bounds struct {
 // same offsets, so groups whose offsets lie inside the range are not rewound (R7).
 type Refill struct{ From, To int64 }
 
-// Rebuild describes the last time that the copy of a compacted partition was replaced by a newly written copy of its records (H15). It lets
-// the sync of group offsets tell that replacement from a truncation. The offsets below At kept their records, and Gen is the generation
-// number that the log's newest range had then.
+// Rebuild describes the last time that the copy of a compacted partition was written anew (H15). The sync of group offsets needs it to
+// avoid mistaking that rewrite for a truncation. The offsets below At kept their records. Gen is the number (generation) of the log's
+// newest range of offsets at that time.
 type Rebuild struct {
 	Done bool
 	Gen  int16
 	At   int64
 }
 
-// failbackTruncation examines the newest closed range of the log that clients wrote (a native span). It returns the offset at which that
-// range was truncated and the offset at which it had ended, or -1 for both if it was not truncated. The ledger alone shows this, because in
-// such a range the broker's offsets and the clients' offsets differ by a constant.
+// failbackTruncation finds out whether a failback has truncated records that clients wrote to this cluster. It examines the newest
+// completed range of such records (a native span). It returns the offset of the truncation and the offset at which the range had ended
+// before, or -1 for both.
+//
+// The log need not be read, because within such a range the broker's offsets and the clients' offsets differ by a constant.
 func failbackTruncation(l *epoch.Log) (at, upTo int64) {
 	for i := len(l.Spans) - 2; i >= 0; i-- {
 		s, next := &l.Spans[i], &l.Spans[i+1]
@@ -111,8 +117,8 @@ func failbackTruncation(l *epoch.Log) (at, upTo int64) {
 }
 
 // truncatedSince compares two versions of a log, and returns the lowest offset at which the log was truncated in between, or -1. The older
-// version, old, ended at the offset end. The new ranges (spans) of a rebuilt log don't count as truncations.
-func truncatedSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
+// version, old, ended at the offset end. Records that a rebuild of a compacted partition has merely written anew don't count as truncated.
+func truncatedSince(old, now *epoch.Log, end int64, rebuild Rebuild) int64 {
 	lowest := int64(-1)
 	if old == nil || old == now {
 		return lowest
@@ -122,9 +128,9 @@ func truncatedSince(old, now *epoch.Log, end int64, anew Rebuild) int64 {
 		if slices.ContainsFunc(old.Spans, func(o epoch.Span) bool { return o.Kind == s.Kind && o.Gen == s.Gen && o.PStart == s.PStart }) {
 			break
 		}
-		if anew.Done && s.Kind == epoch.Mirrored && s.Gen == anew.Gen {
-			if anew.At < end && (lowest < 0 || anew.At < lowest) {
-				lowest = anew.At
+		if rebuild.Done && s.Kind == epoch.Mirrored && s.Gen == rebuild.Gen {
+			if rebuild.At < end && (lowest < 0 || rebuild.At < lowest) {
+				lowest = rebuild.At
 			}
 			break
 		}
@@ -178,8 +184,8 @@ func (b *Bounds) aboveTruncation(c Offset, truncatedAt int64) bool {
 	}
 	e, end := b.Log.EndOffsetFrom(c.Epoch, b.Start, b.Position)
 	if e < 0 {
-		// The log has no end for the commit's leader epoch. MaxEpoch is the highest epoch that the log has ever had. So an epoch up to
-		// MaxEpoch was truncated, and a higher epoch has yet to be mirrored.
+		// The log has no end for the commit's leader epoch. MaxEpoch is the highest epoch that the log has ever had. So if the commit's
+		// epoch is at most MaxEpoch, its records were truncated. A higher epoch has yet to be mirrored.
 		return c.Epoch <= b.Log.MaxEpoch
 	}
 	// A commit beyond the end of its leader epoch refers to truncated records. But in the newest epoch, such a commit may still be valid:
@@ -227,7 +233,7 @@ func Decide(src, dst Offset, k *OffsetFacts, b *Bounds, truncatedAt int64) Decis
 	committedAfterFailover := why == ClientCommitted && b.FailedOver
 	if why == Synced || committedAfterFailover {
 		// Nothing is committed, because the offsets match, or because a client has committed on the destination after the failover. To is
-		// still set to the source's offset as adjusted to the copy, so that the caller can remember a matching offset as Lockstep's copy.
+		// still set to the source's offset, adjusted to the copy. So the caller can remember a matching offset as copied by Lockstep.
 		return Decision{To: to, Reason: why}
 	}
 	return Decision{Reason: why}
@@ -273,8 +279,9 @@ func (b *Bounds) classifyDestination(src, to, dst Offset, truncatedAt int64) des
 	return dstAhead
 }
 
-// resumeOffset returns the offset at which the source's group would continue. That is normally to, the source's commit as adjusted to the
-// copy. But if the commit was only lowered to the copy's known end, the original offset counts, because that end may be out of date (M23).
+// resumeOffset returns the offset at which the source's group would continue. That is normally the parameter to, which is the source's
+// commit as adjusted to the copy. But the adjustment may only have lowered the commit to the copy's known end, which may be out of date. In
+// that case, the original offset counts (M23).
 func (b *Bounds) resumeOffset(src, to Offset) int64 {
 	if to.At >= b.End && !b.Final {
 		return max(src.At, to.At)
@@ -291,8 +298,8 @@ func (b *Bounds) skips(src, dst Offset) int64 {
 	return max(dst.At-b.resumeOffset(src, to), 0)
 }
 
-// lowerToTruncation returns the replacement for a commit that lies above a truncation, for a group that has no offset on the source. The
-// commit is lowered to the truncation, so that the group skips none of the records that replace the truncated records (H13).
+// lowerToTruncation lowers a commit on the destination to the offset at which the log was truncated. It is used for a group that has no
+// offset on the source. The group then skips none of the records that replace the truncated records (H13).
 func (b *Bounds) lowerToTruncation(c Offset, truncatedAt int64) Offset {
 	v, ok := b.validateEpoch(c)
 	if !ok || c.Epoch < 0 {

@@ -21,7 +21,7 @@ type lastSyncRequest struct {
 	bounds        map[partkey.Key]Bounds
 	idleTopics    map[string]bool   // topics that a switch has found idle and fully copied; they are synced while their mirroring still runs
 	switchDecided bool              // the partitions fail over after a switch has decided to move the clients
-	result        *SwitchSyncResult // nil unless the partitions will fail over later, after a switch's decision
+	result        *SwitchSyncResult // nil unless the partitions will fail over later, after a switch has decided to move the clients
 	notes         []*ledger.Note    // the ledger notes that the caller must store, if switchDecided is set
 	done          chan error
 }
@@ -93,7 +93,7 @@ func (s *Sync) runLastSyncs(ctx context.Context) {
 		return
 	}
 	last := syncPass{fenced: s.fenced()}
-	if c := s.o.Common; last.fenced && c.urgentSrc != nil {
+	if c := s.o.Clients; last.fenced && c.urgentSrc != nil {
 		s.src = c.urgentSrc
 		s.dst = c.urgentDst
 		defer func() {
@@ -121,15 +121,16 @@ func (s *Sync) runLastSyncs(ctx context.Context) {
 		for k, b := range x.bounds {
 			p := s.part(k)
 			if p.lastSyncDone {
-				// No sync cycle has seen the partition mirrored since its previous failover. A failback may have listed copied offsets in
-				// the meantime, so the list must be loaded again.
+				// The partition was failed over before, and no sync cycle has processed it since the failback. The failback may have
+				// changed the ledger's list of copied offsets, so that list must be loaded again.
 				p.copiesLoaded = false
 			}
 			if p.bounds.FailedOver {
 				resumed[p] = true
 			}
 			p.Update(b, 0, s.cycles)
-			p.blockedStart = 0 // The log start is queued again, because the earlier round that holds it may not be released in time.
+			// The source's log start offset is queued again, because the older batch in which it waits may not be released in time.
+			p.blockedStart = 0
 			p.reason = Stopped
 			p.lastSyncDone = true
 			p.since = s.now().Unix()
@@ -154,7 +155,7 @@ func (s *Sync) runLastSyncs(ctx context.Context) {
 		backoff.Sleep(ctx, time.Duration(try)*fencedRetryPause)
 		allRead = s.syncNow(ctx, parts, last, true)
 	}
-	for s.fenced() && ctx.Err() == nil && s.saveDoubts(ctx) != nil {
+	for s.fenced() && ctx.Err() == nil && s.saveUnconfirmedCommits(ctx) != nil {
 		backoff.Sleep(ctx, fencedRetryPause)
 	}
 
@@ -164,8 +165,8 @@ func (s *Sync) runLastSyncs(ctx context.Context) {
 			x.idleTopics = nil
 		}
 		if x.result != nil {
-			// The copied offsets are listed in the ledger now, because another instance may carry out the failovers. That instance would
-			// treat an unlisted copy as a client's commit, and keep it after the source has deleted the offset.
+			// The ledger's list of copied offsets is written now, because another instance may carry out the failovers. That instance would
+			// treat an unlisted offset as a client's commit, and keep it after the source has deleted the offset.
 			s.saveCopies(ctx, s.fillSwitchResult(x, parts, last))
 			x.done <- nil
 		}
@@ -199,28 +200,28 @@ func (ps partSet) markFailedOver() {
 
 func (ps partSet) has(p *Partition) bool { return ps[p] }
 
-// syncNow reads all groups from the source, commits the newest offsets that the commit barrier releases, and updates the partitions'
-// reports. If the source doesn't respond, it uses the offsets that were read earlier. It reports whether the source has responded for all
-// groups.
+// syncNow reads all groups from the source, commits their newest offsets on the destination, and updates the partitions' reports. If the
+// source doesn't respond, it uses the offsets that were read earlier. It reports whether the source has responded for all groups.
 //
-// The commit barrier holds offsets back until the records that their groups may have produced are mirrored.
+// An offset is held back until the records that its group may have produced are mirrored (the commit barrier).
 func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOver bool) bool {
 	x.scope = func(p *Partition) bool {
-		// The partitions of a switch's idle topics are not among parts, because they are still mirrored. Their groups move too.
+		// The partitions of a switch's idle topics are missing from parts, because they are still mirrored. They are synced all the same,
+		// because the switch moves their groups too.
 		return parts[p] || (x.idleTopics[p.Topic] && isMirrored(p))
 	}
 
 	var starts map[*Partition]int64
 	var beside sync.WaitGroup
-	asking, cancel := context.WithCancel(ctx)
+	reqCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if failingOver {
-		beside.Go(func() { starts = s.readAdvancedStarts(asking, parts) })
+		beside.Go(func() { starts = s.readAdvancedStarts(reqCtx, parts) })
 	}
 	var dstGroups listResult
 	if x.fenced { // The list stays valid, because no client joins a group on the destination before the switch's decision.
 		// If this fails, applyAll lists the groups again.
-		beside.Go(func() { dstGroups, _ = s.listGroups(asking, s.dst, requestTimeout, time.Time{}) })
+		beside.Go(func() { dstGroups, _ = s.listGroups(reqCtx, s.dst, requestTimeout, time.Time{}) })
 	}
 
 	allRead, err := s.readAll(ctx, x)
@@ -260,11 +261,11 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOv
 	}
 	waiting := false
 	rounds := len(s.barrier.rounds)
-	// The source responds, no operator has forced the offsets past the commit barrier, and the sync is not limited to some groups.
+	// The source responds, no operator has forced the offsets to be written without waiting, and the sync is not limited to some groups.
 	wholeSync := err == nil && !x.Force && len(x.only) == 0
 	if rounds > 0 && wholeSync && !s.barrier.rounds[rounds-1].endsReadAt.IsZero() {
-		// Some offsets are still held back. They are queued in s.pendingRounds, and are written after the failover if the partitions reach
-		// the newest round's high watermarks. A round whose endsReadAt is zero has no high watermarks yet.
+		// Some offsets still wait for the partitions to reach the source's high watermarks. They are queued in s.pendingRounds, and are
+		// written after the failover if the partitions get that far. endsReadAt is zero if the high watermarks have not been read yet.
 		waiting = true
 		s.pendingRounds = append(s.pendingRounds, pendingRound{maps.Clone(parts), maps.Clone(s.barrier.rounds[rounds-1].required)})
 	}
@@ -278,8 +279,8 @@ func (s *Sync) syncNow(ctx context.Context, parts partSet, x syncPass, failingOv
 		if allRead {
 			r.ReadUntil = s.now().UTC()
 		} else if followed && p.beganCycle <= s.plan.done {
-			// The source has not responded for all groups, so the report gets the time up to which the regular syncs had read the commits.
-			// That time applies to the partition only if a complete read of all groups began after the partition's mirroring did.
+			// The source has not responded for all groups. So the report gets the time up to which the regular syncs had read the commits.
+			// That time is valid for the partition only if all groups have been read once since the partition's mirroring began.
 			r.ReadUntil = s.contact.readUntil.UTC()
 		}
 	}
@@ -307,7 +308,7 @@ func (s *Sync) applyAll(ctx context.Context, x syncPass, failingOver bool) {
 		})
 		switch {
 		case !concerned || !x.covers(name):
-			// The pass covers none of the group's offsets.
+			// This sync covers none of the group's offsets.
 		case inSync:
 			settled = append(settled, name)
 		default:
@@ -326,16 +327,16 @@ func (s *Sync) applyAll(ctx context.Context, x syncPass, failingOver bool) {
 func (s *Sync) readAll(ctx context.Context, x syncPass) (bool, error) {
 	limit := sourceTimeout
 	if s.contact.down || (s.o.SourceLost != nil && s.o.SourceLost()) {
-		// The source was silent before, or an operator has declared it lost. A longer wait would only delay the failover.
+		// The source has failed to respond before, or an operator has declared it lost. A longer wait would only delay the failover.
 		limit = downSourceTimeout
 	}
 	var srcGroups listResult
 	var unlisted error
 	var listing sync.WaitGroup
 	defer listing.Wait()
-	asking, cancel := context.WithCancel(ctx)
+	reqCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	listing.Go(func() { srcGroups, unlisted = s.listGroups(asking, s.src, sourceTimeout, time.Time{}) })
+	listing.Go(func() { srcGroups, unlisted = s.listGroups(reqCtx, s.src, sourceTimeout, time.Time{}) })
 	if err := s.checkSource(ctx, limit, time.Time{}); err != nil {
 		return false, err
 	}
@@ -359,7 +360,8 @@ func (s *Sync) readAll(ctx context.Context, x syncPass) (bool, error) {
 	return s.readGroups(ctx, picked, x, limit) && s.plan.whole, nil
 }
 
-// releaseAll releases the newest offsets that x covers, without waiting for the commit barrier.
+// releaseAll allows the newest offsets that x covers to be committed at once. They no longer wait until the records that their groups may
+// have produced are mirrored.
 func (s *Sync) releaseAll(x syncPass) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// pendingRound is a set of failed-over partitions whose newest group offsets are not copied yet, together with the source's high watermarks
-// that the mirror must reach first. The high watermarks are never read again. So if the failover has left records uncopied, the offsets are
-// never written.
+// pendingRound is a set of failed-over partitions whose newest group offsets are not copied yet. It holds the source's high watermarks that
+// the mirror must reach before those offsets may be written. The high watermarks are never read again. So if the failover has left records
+// uncopied, the offsets are never written.
 type pendingRound struct {
 	parts    partSet
 	required requiredEnds
@@ -29,7 +29,8 @@ func (s *Sync) loadReport(p *Partition) {
 	if r := groupreport.Read(s.o.Notes, p.Topic, p.Partition); r.Describes(p.bounds.Log) {
 		p.report.Report = *r
 		p.report.unsaved = r.Waiting
-		p.report.Waiting = false // Only the previous owner knew the high watermarks that the offsets waited for.
+		// Only the instance that mirrored the partition before knew the high watermarks that the offsets waited for.
+		p.report.Waiting = false
 		s.restoreFromReport(p)
 	} else {
 		p.report.Failover = groupreport.FailoverOf(p.bounds.Log)
@@ -62,8 +63,8 @@ func (s *Sync) writePending(ctx context.Context) {
 		s.listBehind(parts)
 	}
 
-	// The list of copied offsets is saved before the report. The report lets a switch continue, and the other cluster then reads that list
-	// only once.
+	// The list of copied offsets is saved before the report. As soon as the report is stored, a switch can continue. The instances that
+	// mirror into the other cluster then read the list only once.
 	s.saveCopies(ctx, nil)
 	if err := s.saveReports(ctx); err != nil && ctx.Err() == nil {
 		s.log.Warn("the report on groups is not stored yet", "err", err)
@@ -76,11 +77,12 @@ func (s *Sync) releasePendingRounds() {
 	if len(s.pendingRounds) == 0 {
 		return
 	}
-	reach := s.copyProgress()
+	progress := s.copyProgress()
 	s.pendingRounds = slices.DeleteFunc(s.pendingRounds, func(l pendingRound) bool {
 		maps.DeleteFunc(l.parts, func(p *Partition, _ bool) bool { return p.dropped || p.report == nil || !p.report.Waiting })
-		// The wait can never end if a partition is STOPPED before its required end, or if a required end is unknown.
-		hopeless := l.required.dropReached(reach) == FailedOver || slices.Contains(slices.Collect(maps.Values(l.required)), unknownEnd)
+		// The wait can never end if a partition was failed over before it reached the required high watermark, or if that high watermark is
+		// unknown.
+		hopeless := l.required.dropReached(progress) == FailedOver || slices.Contains(slices.Collect(maps.Values(l.required)), unknownEnd)
 		if len(l.required) > 0 && !hopeless {
 			return len(l.parts) == 0 // The round goes on waiting, unless no partition is left in it.
 		}
@@ -175,9 +177,9 @@ func (s *Sync) findMirroredBack(ctx context.Context, x syncPass) error {
 	return nil
 }
 
-// dropTruncatedEnds removes from ends the source's high watermarks that a failback may have lowered. A failback truncates the records on
-// the source that the failover did not copy. With the lowered high watermarks, the source's commits would wrongly seem to have all their
-// output mirrored. Call dropTruncatedEnds after reading the ends, or a truncation could happen unnoticed in between.
+// dropTruncatedEnds removes from ends the source's high watermarks that a failback may have lowered. A failback truncates the source's
+// records that the failover did not copy. With the lowered high watermarks, it would wrongly seem that everything the groups have produced
+// is mirrored. Call dropTruncatedEnds after reading the ends, or a truncation could happen unnoticed in between.
 func (s *Sync) dropTruncatedEnds(ctx context.Context, ends map[partkey.Key]sourceEnd, x syncPass) {
 	if s.o.FailedBack == nil || x.fenced {
 		return
@@ -191,8 +193,8 @@ func (s *Sync) dropTruncatedEnds(ctx context.Context, ends map[partkey.Key]sourc
 	maps.DeleteFunc(ends, func(k partkey.Key, _ sourceEnd) bool { return err != nil || failedBack(k) })
 }
 
-// declineAfter is the number of seconds for which a partition may be unready before an operator's sync request is declined for that
-// partition.
+// declineAfter is how many seconds an operator's sync request waits for a partition that can't be synced. Afterwards, the request is
+// declined for that partition.
 const declineAfter = 5
 
 // decline stores a report with a warning for each partition that can't be synced now, so that the operator's command doesn't wait for that

@@ -22,8 +22,8 @@ type report struct {
 	complete bool
 }
 
-// The offsets that the reports of one sync list take up to reportsBytes in the ledger. But each partition's share is at least minListBytes
-// and at most maxListBytes.
+// These constants limit the lists of unsynced offsets in the ledger. The partitions of one sync share reportsBytes equally. But each
+// partition gets at least minListBytes and at most maxListBytes.
 const (
 	reportsBytes = 16 << 20
 	minListBytes = 16 << 10
@@ -53,8 +53,8 @@ func (s *Sync) summarize(parts partSet, scope func(*Partition) bool) {
 			}
 		})
 	}
-	spots, _ := s.coverageWarnings()
-	warnings := textsOf(spots)
+	coverage, _ := s.coverageWarnings()
+	warnings := textsOf(coverage)
 	for topic, p := range first {
 		p.report.Names = names[topic].Names()
 		p.report.Warnings = warnings
@@ -137,7 +137,7 @@ func (s *Sync) reportRow(g *groupState, e *offsetEntry) (groupreport.UnsyncedOff
 		}
 	}
 
-	// The offset that the commit barrier has released is in sync. But the group may still be behind the source for another reason.
+	// The newest offset that may be copied is in sync. But the group may still be behind the source for another reason.
 	if reason == Synced || reason == NoSourceOffset {
 		switch {
 		case row.Blocked != nil:
@@ -159,8 +159,8 @@ func (s *Sync) reportRow(g *groupState, e *offsetEntry) (groupreport.UnsyncedOff
 	return row, true
 }
 
-// restoreFromReport sets a STOPPED partition's offset entries from the rows of its failover report, which lists the offsets that were not
-// copied. The report may come from another instance that mirrored the partition earlier.
+// restoreFromReport rebuilds the in-memory state of a STOPPED partition's group offsets from the report of its failover. The report lists
+// the offsets that were not copied. It may come from another instance that mirrored the partition earlier.
 func (s *Sync) restoreFromReport(p *Partition) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -183,9 +183,9 @@ func (s *Sync) restoreFromReport(p *Partition) {
 		e.compared = row.Destination != groupreport.Unknown
 		e.skips = row.Skips
 
-		// With wasSynced set, the source's offset may replace the destination's, as long as no client changes the destination's offset. So
-		// wasSynced is set only if the destination's offset is known and may be Lockstep's copy. The offset can't be a copy if it lies
-		// above the source's newest offset and no offset from the source is ready to be written.
+		// With wasSynced set, the source's offset may replace the destination's, unless a client changes the destination's offset first. So
+		// wasSynced is set only if the destination's offset is known, and Lockstep may have copied it. A client must have committed the
+		// offset if it lies above the source's newest offset, and no offset from the source is ready to be written.
 		mayBeCopy := row.Pending || e.src.At >= 0 || e.dst.At <= e.read.At
 		e.wasSynced = e.compared && mayBeCopy
 		e.last.dst = e.dst

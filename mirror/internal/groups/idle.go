@@ -10,9 +10,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/active"
 )
 
-// This file keeps idle partitions cheap. A sync cycle updates only the partitions that have changed, and its steps go only over the active
-// partitions, which have work to do. But two loops sometimes need the copy progress of all partitions, which is one large map. Each loop
-// skips building that map while nothing relevant has changed, for at most [active.ScanInterval].
+// This file keeps idle partitions cheap. A sync cycle updates only the partitions that have changed, and then processes only the active
+// partitions, which have work to do. But Sync.Run and Sync.publishProgress sometimes need the copy progress of all partitions, which is one
+// large map. Each of these loops skips building that map while nothing relevant has changed, for at most [active.ScanInterval].
 
 // hasWork is the only reason for which this package marks a partition as active.
 const hasWork active.Reason = 1
@@ -32,8 +32,8 @@ func (s *Sync) needsWork(p *Partition) bool {
 	case p.copiesUnsaved:
 		return true // The ledger's list of the groups whose offsets Lockstep has copied may have to be written.
 	case isMirrored(p) && (p.beganCycle > s.plan.done || p.bounds.NextStart+p.blockedStart > 0):
-		// Not all groups have been read since the partition's mirroring began. Or the source has a new log start, which is applied to the
-		// copy only when the records that were written before it are mirrored.
+		// Either some groups have not been read since the partition's mirroring began, or the source has a new log start. A new log start
+		// is applied to the copy only after the records that were written before it are mirrored.
 		return true
 	case p.bounds.Omitted > 0 && !p.lastSyncDone:
 		return true // The copy begins above the source's log start. Status must warn of groups whose offsets lie in between.
@@ -67,8 +67,8 @@ func (s *Sync) deactivateIdle() {
 	s.auditDue = s.now().Add(active.ScanInterval(n))
 }
 
-// LedgerVersion is a comparable summary of the ledger's state. It changes whenever a partition's mirroring state may have changed, or which
-// instance mirrors the partition. While it stays the same, the sync of group offsets can skip examining all partitions.
+// LedgerVersion is a comparable summary of the ledger's state. It changes whenever a partition may have changed its mirroring state, or may
+// have moved to another instance. While it stays the same, the sync of group offsets need not examine all partitions again.
 type LedgerVersion struct {
 	Changes uint64 // counts the changes to partitions' states and to commands
 	Switch  int64  // the sum of the switch sequence numbers of the mirror and its waves
@@ -90,42 +90,42 @@ func (s *Sync) newSkipPeriod(partitions int) skipPeriod {
 	if s.o.Versions == nil {
 		return skipPeriod{}
 	}
-	entries, moves := s.o.Versions()
-	partitions *= len(s.o.Common.syncs) // Each wave examines the partitions of all waves.
-	return skipPeriod{version: entries, moves: moves, until: s.now().Add(active.ScanInterval(partitions))}
+	version, moves := s.o.Versions()
+	partitions *= len(s.o.Clients.syncs) // Each wave examines the partitions of all waves.
+	return skipPeriod{version: version, moves: moves, until: s.now().Add(active.ScanInterval(partitions))}
 }
 
-// canSkip reports whether the period r still lasts, so that the partitions' progress need not be read again.
-func (s *Sync) canSkip(r skipPeriod) bool {
-	if s.o.Versions == nil || !s.now().Before(r.until) || s.fenced() {
+// canSkip reports whether a period in which the partitions' progress need not be read again still lasts.
+func (s *Sync) canSkip(period skipPeriod) bool {
+	if s.o.Versions == nil || !s.now().Before(period.until) || s.fenced() {
 		return false
 	}
-	entries, moves := s.o.Versions()
-	return entries == r.version && (r.ignoreMoves || moves == r.moves)
+	version, moves := s.o.Versions()
+	return version == period.version && (period.ignoreMoves || moves == period.moves)
 }
 
-// observe updates the commit barrier with the partitions' states while no offset waits at the barrier, at most once per retryPause. The
-// states decide which partitions are exempt, so that offsets don't wait for them. If the source's high watermarks could change which
-// partitions are exempt, observe returns how far each partition is mirrored. Otherwise it returns nil.
+// observe updates which partitions the group offsets must wait for, from the partitions' states. It is called while no offset is waiting,
+// and acts at most once per retryPause. If the source's high watermarks could change the outcome, observe returns how far each partition is
+// mirrored. Otherwise it returns nil.
 func (s *Sync) observe() map[partkey.Key]CopyProgress {
-	t := &s.barrier
+	b := &s.barrier
 	now := s.now()
-	if now.Sub(t.observed) < retryPause {
+	if now.Sub(b.observed) < retryPause {
 		return nil
 	}
-	if s.canSkip(t.skip) && (!t.needsEnds || !s.hasGroups.Load()) {
-		// No partition's state has changed since the last call, so the partitions need not be examined. The high watermarks are not needed
-		// either: they could change no exemption, or the source has no selected group.
+	if s.canSkip(b.skip) && (!b.needsEnds || !s.hasGroups.Load()) {
+		// No partition's state has changed since the last call, so the partitions need not be examined. The source's high watermarks are
+		// not needed either. They could not change which partitions the offsets wait for, or the source has no selected group.
 		return nil
 	}
 
-	next := s.newSkipPeriod(len(t.lagStates))
-	reach := s.copyProgress()
-	t.observe(reach, now)
+	next := s.newSkipPeriod(len(b.lagStates))
+	progress := s.copyProgress()
+	b.observe(progress, now)
 	next.ignoreMoves = true
-	t.skip = next
-	if !t.needsEnds {
+	b.skip = next
+	if !b.needsEnds {
 		return nil
 	}
-	return reach
+	return progress
 }

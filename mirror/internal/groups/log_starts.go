@@ -10,10 +10,10 @@ import (
 )
 
 // An application that deletes its input, as Kafka Streams does, has produced its output first. So a new log start offset on the source
-// means the same as a commit. If the copy applied it at once, a group's waiting offset would be raised to the new log start. A new log
-// start therefore waits at the commit barrier together with the commits, until that output is mirrored.
+// means the same as a commit. Lockstep holds a commit back until the group's output is mirrored (the commit barrier). If the copy applied
+// the new log start at once, the group's offset would be raised to it too early. A new log start therefore waits together with the commits.
 
-// blockStarts adds the source's new log start offsets to the commit barrier's newest round.
+// blockStarts makes the source's new log start offsets wait together with the newest group offsets, until all partitions have caught up.
 func (s *Sync) blockStarts(x syncPass) {
 	for _, p := range s.activeParts() {
 		if !x.scope(p) || p.bounds.NextStart == p.blockedStart {
@@ -28,10 +28,11 @@ func (s *Sync) blockStarts(x syncPass) {
 	}
 }
 
-// releaseStarts applies to the copies those of a round's log start offsets that keep selects. The caller must not hold mu.
-func (s *Sync) releaseStarts(r *barrierRound, keep func(p *Partition, start int64) bool) {
+// releaseStarts advances the copies' log starts to the source's log start offsets that wait in r. It handles only the partitions for which
+// selects returns true. The caller must not hold mu.
+func (s *Sync) releaseStarts(r *barrierRound, selects func(p *Partition, start int64) bool) {
 	for p, start := range r.starts {
-		if !keep(p, start) {
+		if !selects(p, start) {
 			continue
 		}
 		delete(r.starts, p)
@@ -46,8 +47,8 @@ func (s *Sync) releaseStarts(r *barrierRound, keep func(p *Partition, start int6
 	}
 }
 
-// releaseUnreadStarts releases a log start offset at once if no group has an offset in its partition. That is known only after Lockstep has
-// read all commits that were made before it learned of the log start.
+// releaseUnreadStarts applies a waiting log start offset to the copy at once if no group has an offset in its partition. To be sure of
+// that, Lockstep must first have read all commits up to the time at which it learned of the log start.
 func (s *Sync) releaseUnreadStarts() {
 	var read partSet
 	for _, r := range s.barrier.rounds {
@@ -59,7 +60,7 @@ func (s *Sync) releaseUnreadStarts() {
 		case s.plan.done != s.plan.cycle:
 			continue // A read of all the source's groups is under way, and may find an offset.
 		case s.plan.mayMissCommits(), s.feed.gap.Load():
-			continue // Commits may have been missed, which only the next read of all groups will find.
+			continue // Commits may have been missed. Only the next read of all groups will find them.
 		}
 
 		if read == nil {
@@ -78,12 +79,12 @@ func (s *Sync) releaseUnreadStarts() {
 	}
 }
 
-// overtakes reports whether a log start offset lies above all that is mirrored. The partition's mirroring then halts until the commit
-// barrier releases that log start.
+// overtakes reports whether the source's new log start offset lies above all that is mirrored. The partition's mirroring then halts until
+// that log start is applied to the copy.
 func overtakes(p *Partition, start int64) bool { return start > p.bounds.Position }
 
-// readSourceStarts reads the source's log start offsets of the partitions in need. It does so only if one of this instance's partitions is
-// halted by a log start that waits at the commit barrier.
+// readSourceStarts reads the source's log start offsets of the partitions that the parameter need lists. It does so only if the mirroring
+// of one of this instance's partitions is halted, because a new log start has not been applied yet.
 func (s *Sync) readSourceStarts(ctx context.Context, need requiredEnds) {
 	s.barrier.sourceStarts = nil
 	for _, r := range s.barrier.rounds {
@@ -96,12 +97,12 @@ func (s *Sync) readSourceStarts(ctx context.Context, need requiredEnds) {
 	}
 }
 
-// onlyOvertaken reports whether every partition that a round waits for is itself halted by a log start that waits at a commit barrier, in
-// any instance. Such partitions would wait for each other for ever. Paused partitions are ignored, because they must not halt the mirroring
-// of other partitions.
-func (t *commitBarrier) onlyOvertaken(n requiredEnds, reach map[partkey.Key]CopyProgress) bool {
+// onlyOvertaken reports whether all partitions in n are halted, in whichever instance. A partition is halted if the source's log start lies
+// above all that is mirrored. The new log start is applied only when the other partitions have caught up, so halted partitions would wait
+// for each other for ever. Paused partitions are ignored, because they must not halt the mirroring of other partitions.
+func (b *commitBarrier) onlyOvertaken(n requiredEnds, progress map[partkey.Key]CopyProgress) bool {
 	for k := range n {
-		if start, known := t.sourceStarts[k]; reach[k].State != Paused && (!known || reach[k].Copied >= start.offset) {
+		if start, known := b.sourceStarts[k]; progress[k].State != Paused && (!known || progress[k].Copied >= start.offset) {
 			return false
 		}
 	}

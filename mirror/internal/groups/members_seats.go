@@ -35,8 +35,8 @@ func (s *Sync) commitMaybeAsSeat(ctx context.Context, group string, list []parti
 	errs := s.dst.commit(ctx, group, seat, list)
 	if _, responded := errors.AsType[*kerr.Error](errs[0]); seated && errs[0] != nil && !responded {
 		s.mu.Lock()
-		if !slices.Contains(s.doubts, attempt) {
-			s.doubts = append(s.doubts, attempt)
+		if !slices.Contains(s.unconfirmedAttempts, attempt) {
+			s.unconfirmedAttempts = append(s.unconfirmedAttempts, attempt)
 		}
 		s.mu.Unlock()
 	}
@@ -49,14 +49,14 @@ func (s *Sync) commitMaybeAsSeat(ctx context.Context, group string, list []parti
 	return errs
 }
 
-// saveDoubts stores in the ledger that a commit in a seat's name got no response, and so may still be applied (W43). The switch must learn
-// of this in time, so call saveDoubts before completing any step that the switch waits for.
-func (s *Sync) saveDoubts(ctx context.Context) error {
+// saveUnconfirmedCommits stores in the ledger that a commit in a seat's name got no response, and so may still be applied (W43). The switch
+// must learn of this in time. So call saveUnconfirmedCommits before completing any step that the switch waits for.
+func (s *Sync) saveUnconfirmedCommits(ctx context.Context) error {
 	s.mu.Lock()
-	s.doubts = slices.DeleteFunc(s.doubts, func(a seatnote.Attempt) bool {
+	s.unconfirmedAttempts = slices.DeleteFunc(s.unconfirmedAttempts, func(a seatnote.Attempt) bool {
 		return !s.o.Seats.HasVacantSeats(a) || seatnote.UnconfirmedCommitNote.Find(s.o.Notes, a.ID()) != nil
 	})
-	unsaved := slices.Clone(s.doubts)
+	unsaved := slices.Clone(s.unconfirmedAttempts)
 	s.mu.Unlock()
 	for _, a := range unsaved {
 		if err := s.putNotes(ctx, seatnote.UnconfirmedCommitNote.New(a.ID(), a)); err != nil {

@@ -32,7 +32,7 @@ type offsetsFeed struct {
 }
 
 // commitHint is a commit that was seen in the source's __consumer_offsets topic. It makes Lockstep fetch the group's offsets from the
-// coordinator soon, and is kept until a fetch confirms the commit or a few fetches have failed to.
+// coordinator soon. It is dropped when a fetch returns the commit, or after a few fetches without the commit.
 type commitHint struct {
 	key   partkey.Key
 	at    int64
@@ -42,15 +42,16 @@ type commitHint struct {
 }
 
 const (
-	// hintReads is how often a group's offsets are fetched at most for one hint. One fetch may not be enough, because a commit can appear
-	// in the offsets topic a moment before OffsetFetch returns it.
+	// hintReads is how often at most a group's offsets are fetched after the offsets topic has shown a commit. One fetch may not be enough,
+	// because a commit can appear in the offsets topic a moment before OffsetFetch returns it.
 	hintReads = 3
-	// maxHints limits the number of groups with a hint. The same limit applies separately to the hints of open transactions.
+	// maxHints limits the number of groups for which a commit from the offsets topic is remembered. The same limit applies separately to
+	// the commits of open transactions.
 	maxHints = 100_000
 	// feedPause is the pause between two polls of the offsets topic, so that one Fetch returns many commits.
 	feedPause = 50 * time.Millisecond
-	// feedWait is the maximum wait time of a Fetch for the offsets topic. A partition that is missing from the current Fetch is delayed by
-	// that long if the other partitions are idle. That can happen whenever the client begins to read the partition from a broker.
+	// feedWait is the maximum wait time of a Fetch for the offsets topic. When the client begins to read a partition from a broker, a Fetch
+	// without that partition may already be waiting. If the other partitions are idle, the new partition is then delayed by up to feedWait.
 	feedWait = 500 * time.Millisecond
 	// maxFeedLag is the backlog in the offsets topic, in records, above which reading all groups is quicker than catching up.
 	maxFeedLag = 1_000_000
@@ -61,8 +62,8 @@ const (
 
 var errFeedLags = errors.New("the source's groups commit faster than their commits arrive here")
 
-// Run consumes the source's offsets topic on behalf of all syncs, whenever at least one sync needs that and the topic can be read. It
-// returns when ctx has ended.
+// Run consumes the source's offsets topic on behalf of the mirror and all its waves. It does so whenever at least one of them needs the
+// topic, and the topic can be read. Run returns when ctx has ended.
 func (c *SharedClients) Run(ctx context.Context) {
 	loggedCode, first := "", c.syncs[0]
 	for ; ctx.Err() == nil; backoff.Sleep(ctx, cycleInterval) {
@@ -101,7 +102,8 @@ func (s *Sync) joinFeed(next map[int32]int64) {
 }
 
 func (s *Sync) leaveFeed() {
-	// All groups must be read, because polling would take long to find the commits that the lagging consumer has not read.
+	// The consumer of the offsets topic may have lagged, and polling would take long to find the commits that it has not read. So all
+	// groups must be read.
 	s.feed.gap.Store(true)
 	s.feed.running.Store(false)
 }
@@ -149,7 +151,7 @@ func (c *SharedClients) consume(ctx context.Context) error {
 			}
 		}
 		wait := requestTimeout
-		if len(joined) < len(c.syncs) { // Another sync may want to join soon.
+		if len(joined) < len(c.syncs) { // Another wave may soon need the offsets topic too.
 			wait = retryPause
 		}
 		pctx, cancel := context.WithTimeout(ctx, wait)
@@ -180,9 +182,9 @@ func (c *SharedClients) consume(ctx context.Context) error {
 	return err
 }
 
-// openCommits holds the commits from the source's __consumer_offsets topic whose transaction is still open. They are kept until the
-// transaction's marker arrives, and then cause the groups' offsets to be fetched. The keys are the partition of the offsets topic with the
-// producer id, and then the group.
+// openCommits holds the commits from the source's __consumer_offsets topic whose transaction is still open. When the transaction's marker
+// arrives, they cause the groups' offsets to be fetched. The outer key is the partition of the offsets topic and the producer id. The inner
+// key is the group.
 type openCommits map[[2]int64]map[string]commitHint
 
 // addHints turns records of the source's offsets topic into hints, which say which groups' offsets to fetch.
@@ -199,8 +201,8 @@ func (s *Sync) addHints(records []*kgo.Record, open openCommits) {
 		waiting, seen := open[txn]
 		if r.Attrs.IsControl() {
 			if !seen {
-				// The transaction's commits were written before this consumer began, and no fetch has returned them yet. So all groups must
-				// be read.
+				// The transaction's commits were written before this consumer began, so their groups are unknown. OffsetFetch has not
+				// returned the commits yet, because the transaction was open. So all groups must be read.
 				s.feed.gap.Store(true)
 			}
 			for name, h := range waiting {
@@ -244,7 +246,7 @@ func (s *Sync) addHints(records []*kgo.Record, open openCommits) {
 	}
 }
 
-// addHint replaces a group's hint. The caller must hold mu.
+// addHint remembers that the offsets topic has shown a commit of a group, and replaces the group's previous hint. The caller must hold mu.
 func (s *Sync) addHint(name string, h commitHint) {
 	h.after = s.feed.progress.through
 	if old, hinted := s.hints[name]; hinted {
@@ -284,8 +286,8 @@ func (s *Sync) hasReadCommit(name string, h commitHint) bool {
 	return e != nil && e.read.At == h.at && e.read.meta == h.meta
 }
 
-// checkHint is called after a group's offsets were fetched. It drops the group's hint if the fetch has returned the hinted commit, or after
-// hintReads fetches. The caller must hold mu.
+// checkHint is called after a group's offsets were fetched. It forgets the commit that the offsets topic has shown for the group (the hint)
+// if the fetch has returned that commit. It also forgets the commit after hintReads fetches. The caller must hold mu.
 func (s *Sync) checkHint(name string) {
 	h, ok := s.hints[name]
 	h.reads++

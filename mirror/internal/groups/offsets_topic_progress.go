@@ -9,14 +9,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
-// feedProgress tracks up to which time Lockstep has read the source's __consumer_offsets topic, by comparing the consumer's position with
-// the topic's high watermarks. A consumer that receives nothing may merely lag, and the verdict must not count commits as copied that are
-// still unread. Sync.mu guards the fields.
+// feedProgress tracks up to which time Lockstep has read the source's __consumer_offsets topic. It compares the consumer's position with
+// the topic's high watermarks, because a consumer that receives nothing may merely lag. The verdict needs this time, so that it doesn't
+// count unread commits as copied. Sync.mu guards the fields.
 type feedProgress struct {
 	next       map[int32]int64 // the next offset to read, by partition of the offsets topic
 	ends       map[int32]int64 // the high watermarks that the consumer has yet to reach, or nil
 	endsReadAt time.Time       // ends was read at this time or later
-	through    time.Time       // all commits before this time have been turned into hints
+	through    time.Time       // all commits before this time have been read from the offsets topic
 }
 
 // advance returns the time up to which the offsets topic has been read. It first moves that time forward if the consumer has reached the

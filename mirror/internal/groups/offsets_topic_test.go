@@ -55,7 +55,7 @@ func TestIdlePartitionsDoNotHoldUpTheFeed(t *testing.T) {
 		defer wg.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		wg.Go(func() { r.s.o.Common.Run(ctx) })
+		wg.Go(func() { r.s.o.Clients.Run(ctx) })
 		select {
 		case ms := <-waits:
 			require.Less(t, time.Duration(ms)*time.Millisecond+feedPause+cycleInterval+barrierWait, time.Second)

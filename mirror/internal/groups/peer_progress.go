@@ -12,16 +12,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Another instance may mirror the partition to which a group produces. That instance's checkpoints in the ledger show its position only
-// every five seconds, and omit the records that wait behind an open transaction. So instances that share a mirror publish in the ledger how
-// far they have copied beyond their checkpoints. An instance that mirrors all partitions publishes nothing.
+// Another instance may mirror the partition to which a group produces. That instance stores its position in the ledger (a checkpoint) only
+// every five seconds. The position also omits the records that wait behind an open transaction. So instances that share a mirror publish in
+// the ledger how far they have copied beyond their checkpoints. An instance that mirrors all partitions publishes nothing.
 
-// progressNote holds how far an instance has copied beyond its checkpoints.
+// progressNote holds how far an instance has copied beyond its checkpoints. A checkpoint is a partition's mirroring position, which is
+// stored in the ledger only every few seconds.
 var progressNote = ledger.Declare[publishedProgress]("groups-reach", ledger.PerMirror, "9fd705b")
 
-// publishedProgress is the ledger note in which an instance publishes how far it has mirrored its partitions, so that other instances know
-// when they may copy group offsets. It holds [CopyProgress.Copied] and [CopyProgress.StateEpoch] by topic and partition. A truncation or a
-// change of owner raises the state epoch, which invalidates the partition's entry.
+// publishedProgress is the note in the ledger in which an instance publishes how far it has mirrored its partitions. Other instances need
+// it to decide when they may copy group offsets. It holds [CopyProgress.Copied] and [CopyProgress.StateEpoch] by topic and partition. A
+// partition's entry becomes invalid when a truncation or a move to another instance raises StateEpoch.
 type publishedProgress map[string]map[int32][2]int64
 
 // progressNoteID returns the id of an instance's progress note. n is the lowest ledger partition that the instance owns. The instance id is
@@ -32,7 +33,7 @@ func (s *Sync) progressNoteID(n int32) string { return s.o.Mirror + "/" + strcon
 func (s *Sync) copyProgress() map[partkey.Key]CopyProgress { return s.withPeers(s.o.Progress()) }
 
 // withPeers raises the entries of a progress map to the values that other instances have published, and returns the map.
-func (s *Sync) withPeers(reach map[partkey.Key]CopyProgress) map[partkey.Key]CopyProgress {
+func (s *Sync) withPeers(progress map[partkey.Key]CopyProgress) map[partkey.Key]CopyProgress {
 	for n := range int32(ledger.Partitions) {
 		peer, _ := progressNote.Shared(s.o.Notes, s.progressNoteID(n)) // An unreadable note is ignored, so the checkpoints in the ledger apply.
 		if peer == nil {
@@ -41,27 +42,27 @@ func (s *Sync) withPeers(reach map[partkey.Key]CopyProgress) map[partkey.Key]Cop
 		for topic, ps := range *peer {
 			for p, published := range ps {
 				k := partkey.Of(topic, p)
-				if r, ok := reach[k]; ok && !r.Owned && r.StateEpoch == published[1] {
+				if r, ok := progress[k]; ok && !r.Owned && r.StateEpoch == published[1] {
 					r.Copied = max(r.Copied, published[0])
-					reach[k] = r
+					progress[k] = r
 				}
 			}
 		}
 	}
-	return reach
+	return progress
 }
 
 // publishProgress keeps writing to the ledger how far this instance has mirrored each partition. The other instances hold their groups'
 // offsets back until this progress shows that the groups' output is mirrored.
 func (s *Sync) publishProgress(ctx context.Context) {
 	var idle skipPeriod
-	var reach map[partkey.Key]CopyProgress
+	var progress map[partkey.Key]CopyProgress
 	for next := cycleInterval; ctx.Err() == nil; s.waitToPublish(ctx, next) {
 		switch {
 		case !s.hasGroups.Load() && !s.fenced():
 			continue // The source has no selected group and no switch is FENCED, so no instance needs the progress.
 		case s.canSkip(idle):
-			continue // Nothing that the others need to know has changed since the last turn.
+			continue // Nothing that the other instances need to know has changed since the last iteration.
 		case s.ownsAll():
 			continue // No other instance has a partition.
 		}
@@ -70,9 +71,9 @@ func (s *Sync) publishProgress(ctx context.Context) {
 		lowest := int32(ledger.Partitions)
 		// While a switch is FENCED, the progress map omits idle topics. So other instances may have partitions even if the map shows none.
 		shared := s.fenced()
-		idle = s.newSkipPeriod(len(reach))
-		reach = s.fencedProgress()
-		for k, r := range reach {
+		idle = s.newSkipPeriod(len(progress))
+		progress = s.fencedProgress()
+		for k, r := range progress {
 			if !r.Owned {
 				shared = true
 				continue
@@ -85,7 +86,7 @@ func (s *Sync) publishProgress(ctx context.Context) {
 				own[k.Topic][k.Partition] = [2]int64{r.Copied, r.StateEpoch}
 			}
 		}
-		next = max(cycleInterval, 2*perItem*time.Duration(len(reach)))
+		next = max(cycleInterval, 2*perItem*time.Duration(len(progress)))
 		idle.ignoreMoves = !shared
 		if !shared || len(own) == 0 {
 			continue
@@ -105,8 +106,8 @@ func (s *Sync) ownsAll() bool {
 	if s.o.Versions == nil {
 		return false
 	}
-	entries, _ := s.o.Versions()
-	return !slices.Contains(entries.Owned[:], false)
+	version, _ := s.o.Versions()
+	return !slices.Contains(version.Owned[:], false)
 }
 
 // waitToPublish sleeps for d, and returns early if a switch becomes FENCED. While a switch is FENCED, it sleeps for only a tenth of d,

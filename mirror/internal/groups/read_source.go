@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/coalesce"
 )
 
-// sourceContact holds the state of the connection to the source for the sync of group offsets: when the source last responded, and up to
-// when its commits have been read. It decides the timeouts of a failover, and how current the verdict says that the offsets are.
+// sourceContact holds when the source last responded to the sync of group offsets, and up to which time the source's commits have been
+// read. It decides how long a failover waits for the source. The verdict uses it to say how current the copied offsets are.
 type sourceContact struct {
 	checkedAt       time.Time // when the source last returned its cluster id
 	down            bool      // the newest request for the cluster id failed, or returned the wrong id
@@ -41,7 +41,7 @@ type listResult struct {
 // acceptedSince returns the earliest time from which a response to another wave's request may be reused. It returns the zero time if no
 // response may be reused.
 func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
-	if fresh || len(s.o.Common.syncs) == 1 {
+	if fresh || len(s.o.Clients.syncs) == 1 {
 		return time.Time{}
 	}
 	return s.now().Add(-life)
@@ -49,23 +49,24 @@ func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 
 // sharedResult is like [coalesce.ResponseCache.Get]. But if since is zero, it makes the request at once and doesn't share the result with
 // other waves.
-func sharedResult[T any](ctx context.Context, s *Sync, r *coalesce.ResponseCache[T], since time.Time, ask func() (T, error)) (T, error) {
+func sharedResult[T any](ctx context.Context, s *Sync, r *coalesce.ResponseCache[T], since time.Time, request func() (T, error)) (T, error) {
 	if since.IsZero() {
-		return ask()
+		return request()
 	}
-	value, _, err := r.Get(ctx, s.now, since, ask)
+	value, _, err := r.Get(ctx, s.now, since, request)
 	return value, err
 }
 
-// checkSource makes sure that the source responds and has the id of the mirrored cluster. since is a result of [Sync.acceptedSince].
+// checkSource makes sure that the source responds and has the id of the mirrored cluster. It may reuse the response to a request that
+// another wave made after the time since; see [Sync.acceptedSince].
 func (s *Sync) checkSource(ctx context.Context, limit time.Duration, since time.Time) error {
-	asking, cancel := context.WithTimeout(ctx, limit)
+	reqCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	g, err := sharedResult(asking, s, &s.src.clusterID, since, func() (clusterIDResult, error) {
-		p, err := ask.Any(asking, s.src.cl)
+	result, err := sharedResult(reqCtx, s, &s.src.clusterID, since, func() (clusterIDResult, error) {
+		p, err := ask.Any(reqCtx, s.src.cl)
 		return clusterIDResult{p.Cluster, s.now()}, err
 	})
-	if id, want := g.cluster, s.o.SourceID(); err == nil && want != "" && want != id {
+	if id, want := result.cluster, s.o.SourceID(); err == nil && want != "" && want != id {
 		err = fmt.Errorf("source.bootstrap leads to cluster %s, but the mirrored one is %s: no group offsets are taken from it", id, want)
 	}
 	if ctx.Err() == nil { // an interrupted request says nothing about the source
@@ -74,7 +75,7 @@ func (s *Sync) checkSource(ctx context.Context, limit time.Duration, since time.
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
-	s.contact.checkedAt = g.at
+	s.contact.checkedAt = result.at
 	return nil
 }
 
@@ -94,8 +95,8 @@ func (s *Sync) listDestination(ctx context.Context) error {
 	return s.listDestinationSince(ctx, time.Time{})
 }
 
-// listDestinationSince refreshes the list of the destination's groups. It may reuse a list that another wave requested after since, but
-// never one that was requested before the current list arrived.
+// listDestinationSince refreshes the list of the destination's groups. It may reuse a list that another wave requested after the given
+// time. But it never reuses a list that was requested before the current list arrived.
 func (s *Sync) listDestinationSince(ctx context.Context, since time.Time) error {
 	if !since.IsZero() && since.Before(s.dstGroups.at) {
 		since = s.dstGroups.at
@@ -117,7 +118,8 @@ func (s *Sync) listDestinationSince(ctx context.Context, since time.Time) error 
 }
 
 // watchListed adds the source's listed groups to the read schedule, and returns the groups that are new. A group that is no longer listed
-// stays in the schedule until fetching its offsets shows whether it was deleted or the user may not describe it.
+// stays in the schedule until its offsets are fetched. Only that fetch shows whether the group was deleted, or whether the user may not
+// describe it.
 func (s *Sync) watchListed(l listResult, err error) (added []string, _ error) {
 	groups, missing := l.groups, l.missing
 	s.plan.whole = missing == nil && err == nil
@@ -159,10 +161,11 @@ func (s *Sync) readDue(ctx context.Context, x syncPass, whole bool) error {
 	// been missed (again).
 	sweepDue := p.again || now.Sub(p.began) >= s.o.Interval
 	begin := whole || (len(p.sweep) == 0 && sweepDue)
-	picked := map[string]bool{} // true for the sweep's groups
+	// the groups to read; the value is true for a group that the periodic read of all groups (the sweep) has picked
+	picked := map[string]bool{}
 	if begin || (!fed && p.stale(now)) {
-		// A sweep needs a fresh list of the groups. If the offsets topic is not being read, only such a list shows new groups between two
-		// sweeps. So the list is then renewed whenever it is stale.
+		// A sweep, which reads all groups, needs a fresh list of the groups. If the offsets topic is not being read, only such a list shows
+		// new groups between two sweeps. So the list is then renewed whenever it is stale.
 		added, err := s.watchListed(s.listGroups(ctx, s.src, requestTimeout, s.acceptedSince(whole, time.Nanosecond)))
 		if err != nil {
 			return err
@@ -232,8 +235,9 @@ func earlier(a, b time.Time) time.Time {
 	return a
 }
 
-// pickHinted adds groups to picked for which the offsets topic has shown a commit. It adds as many as one sync cycle reads, beginning with
-// those that have waited longest. It returns a time before which the offsets topic has no unread commit of a group that was not picked.
+// pickHinted adds to picked the groups for which the offsets topic has shown a commit. It adds as many as one sync cycle reads, beginning
+// with the groups that have waited longest. It returns a time up to which reading the picked groups covers all commits in the offsets
+// topic.
 func (s *Sync) pickHinted(picked map[string]bool) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -255,8 +259,9 @@ func (s *Sync) markSwept(began time.Time) {
 	s.met.cycle.Set(s.now().Sub(began).Seconds())
 }
 
-// readGroups fetches the picked groups' offsets from the source, and adds new offsets to the commit barrier. The groups that picked maps to
-// true are also queued for a comparison with the destination. readGroups reports whether every coordinator responded.
+// readGroups fetches the picked groups' offsets from the source. New offsets then wait until the records that their groups may have
+// produced are mirrored. The groups that picked maps to true are also queued for a comparison with the destination. readGroups reports
+// whether every coordinator responded.
 func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPass, limit time.Duration) (responded bool) {
 	var names, shares []string
 	for _, name := range slices.Sorted(maps.Keys(picked)) {
@@ -272,7 +277,7 @@ func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPas
 	s.hasGroups.Store(len(s.plan.names) > 0)
 	responded = true
 	take := func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
-		touch, requested := picked[name]
+		compare, requested := picked[name]
 		failed := err != nil && sourceReason(err) == SourceUnavailable
 		responded = responded && !failed
 		if !requested || ctx.Err() != nil {
@@ -283,7 +288,7 @@ func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPas
 		s.plan.getOrAdd(name).failed = failed
 		s.storeFetched(name, ts, err, x)
 		s.checkHint(name)
-		if g := s.groups[name]; g != nil && touch {
+		if g := s.groups[name]; g != nil && compare {
 			s.queueCompare(g)
 		}
 	}
@@ -302,7 +307,8 @@ func (s *Sync) readGroups(ctx context.Context, picked map[string]bool, x syncPas
 	return responded
 }
 
-// storeFetched stores the source's response for one group, and adds the group's new offsets to the commit barrier. The caller must hold mu.
+// storeFetched stores the source's response for one group. New offsets then wait until the records that the group may have produced are
+// mirrored. The caller must hold mu.
 func (s *Sync) storeFetched(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error, x syncPass) {
 	now := s.now()
 	w := s.plan.getOrAdd(name)

@@ -33,9 +33,9 @@ func (s *Sync) recheck(ctx context.Context) (names []string, err error) {
 			continue
 		}
 		age := now.Sub(g.rechecked)
-		// Translating a share group's offsets needs reads of the log, so a share group gets a turn only once per interval. budget limits
-		// the offsets that get a turn in one call. Neither limit applies to a group that was deleted on the destination, or has gained or
-		// lost its members.
+		// Translating a share group's offsets needs reads of the log, so a share group is compared only once per interval. budget limits
+		// how many offsets one call picks for a comparison. Neither limit applies to a group that was deleted on the destination, or has
+		// gained or lost its members.
 		itsTurn := age >= turn && (!g.share || age >= s.o.Interval)
 		due := budget > 0 && itsTurn
 		if due || s.dstGroups.groups[name].active != g.members || s.vanished(g) {

@@ -82,8 +82,8 @@ func (s *Sync) unmarkCopy(e *offsetEntry) {
 	e.comparedCycle = s.cycles
 }
 
-// stillMirrored reports which of the partitions' topics still exist on the source and may be described by the user. A coordinator returns
-// no offsets for any other topic, which looks like a deletion of the offsets. But the copy keeps such a topic's records, and so must keep
+// stillMirrored reports which of the partitions' topics still exist on the source and may be described by the user. For any other topic, a
+// coordinator returns no offsets, which looks as if the offsets were deleted. But the copy keeps such a topic's records, and so must keep
 // its offsets too. The request goes to the group's coordinator, because another broker may not know of the topic's deletion yet.
 func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Partition) (map[string]bool, error) {
 	if s.contact.down {
@@ -102,7 +102,8 @@ func (s *Sync) stillMirrored(ctx context.Context, group string, parts []*Partiti
 // mu.
 func (s *Sync) forgetGone(g *groupState) {
 	g.entries = slices.DeleteFunc(g.entries, func(e offsetEntry) (forget bool) {
-		// The source's last response omitted the offset, a comparison has processed that, and the destination has no copy left to delete.
+		// The source's last response omitted the offset, and the group has been compared with the destination since. The destination has no
+		// copied offset left to delete.
 		gone := e.absent && e.reason == NoSourceOffset && !e.isCopy
 		// A change still waits for records to be mirrored (blocked), or a failover has left the offset to be written later (pending).
 		waits := e.blocked || e.pending

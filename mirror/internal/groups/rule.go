@@ -8,12 +8,13 @@ package groups
 type sourceCase uint8
 
 const (
-	srcUnknown      sourceCase = iota // the source has not responded yet, or the group's first commit waits at the commit barrier
-	srcNone                           // no offset: the group or the offset was deleted, or has expired
-	srcInvalid                        // the offset or the leader epoch is outside the valid range
-	srcEpochUnknown                   // a commit in a leader epoch that is not mirrored yet
-	srcCommitted                      // a valid offset
-	srcUnchanged                      // the same offset that the failover has copied
+	// the source has not responded yet, or the group's first commit still waits for records to be mirrored
+	srcUnknown      sourceCase = iota
+	srcNone                    // no offset: the group or the offset was deleted, or has expired
+	srcInvalid                 // the offset or the leader epoch is outside the valid range
+	srcEpochUnknown            // a commit in a leader epoch that is not mirrored yet
+	srcCommitted               // a valid offset
+	srcUnchanged               // the same offset that the failover has copied
 	sourceCaseEnd
 )
 
@@ -97,9 +98,9 @@ func rule(s ruleInput) (offsetAction, Reason) {
 	return do, why
 }
 
-// withoutOffset is the rule for a group that has no known offset on the source. It deletes the destination's offset only if that is
-// Lockstep's copy. Even a copy is kept while the group has members on the destination, which may be using it, and after a failover, when it
-// is the group's only offset.
+// withoutOffset is the rule for a group that has no known offset on the source. It deletes the destination's offset only if Lockstep has
+// copied that offset. Even a copied offset is kept while the group has members on the destination, because they may be using it. It is also
+// kept after a failover, because it is then the group's only offset.
 func withoutOffset(s ruleInput) (offsetAction, Reason) {
 	switch {
 	case s.failedOver || s.dst == dstNone:
@@ -126,7 +127,8 @@ func whileMirrored(s ruleInput) (offsetAction, Reason) {
 }
 
 // afterFailover is the rule for a partition that has been failed over. A client's commit on the destination is kept, and has the state
-// ClientCommitted. If the destination's offset at the failover is unknown, the current offset may be a client's, so it is only ever raised.
+// ClientCommitted. If it is unknown which offset the destination had at the failover, a client may have committed the current offset. That
+// offset may then be raised, but is never lowered.
 func afterFailover(s ruleInput) (offsetAction, Reason) {
 	forward := s.dst == dstNone || s.dst == dstBehind
 	switch {

@@ -14,7 +14,7 @@ const (
 	// sweep over all groups.
 	pollBudget  = int(cycleInterval / perItem)
 	sweepBudget = 10 * pollBudget
-	// groupCost is the minimum number of offsets that reading one group counts as in a budget.
+	// groupCost is the minimum cost of reading one group, counted in offsets, when it is deducted from pollBudget or sweepBudget.
 	groupCost = 25
 	// recentFor is how long a group is polled with priority after its offsets have changed.
 	recentFor = 2 * time.Minute
@@ -84,7 +84,8 @@ func (p *readSchedule) sort() { p.names = slices.Sorted(maps.Keys(p.watched)) }
 // mayMissCommits reports whether there may be commits that only a sweep over all groups will find.
 func (p *readSchedule) mayMissCommits() bool { return p.again || p.findsMissed }
 
-// pickFromSweep moves the running sweep's next groups into picked, until their offsets use up the budget.
+// pickFromSweep moves the next groups of the sweep, the periodic read of all groups, into picked. It stops when their offsets have used up
+// the budget.
 func (p *readSchedule) pickFromSweep(picked map[string]bool, budget int) {
 	for ; len(p.sweep) > 0 && budget > 0; p.sweep = p.sweep[1:] {
 		if w := p.watched[p.sweep[0]]; w != nil {

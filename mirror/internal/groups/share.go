@@ -38,9 +38,8 @@ var errNotTranslated = errors.New("the offset can't be looked up in the destinat
 
 // mirroredEnd returns an offset that the source's log had reached before the current sync cycle sent its first request, or -1.
 //
-// A broker stores a share group's new start offset only with the next acknowledgement, so the stored offset can be too low. But the lag
-// that the broker reports is exact. So a group without lag has consumed everything below the returned offset, and need not get its last
-// records again.
+// A share group without lag has consumed everything below that offset, and need not get its last records again. The lag is used because it
+// is exact, whereas the stored start offset can be too low. A broker stores a new start offset only with the next acknowledgement.
 func (s *Sync) mirroredEnd(topic string, partition int32) int64 {
 	if p := s.find(topic, partition); p != nil {
 		return p.bounds.End
@@ -125,7 +124,8 @@ func (s *Sync) toVirtual(ctx context.Context, name string, p *Partition, physica
 	if to := s.targetStart(name, p); to >= 0 {
 		at, err := s.o.Translator.Physical(ctx, p.Key, p.bounds.Log, to)
 		if err != nil || at == physical {
-			// The broker's offset matches the target. This also holds if the target lies inside a batch that the mirror has renumbered.
+			// The broker's offset corresponds to the start offset that the group should have. This check also works if that start offset
+			// lies inside a batch whose records the mirror has renumbered.
 			return to, err
 		}
 	}
@@ -136,19 +136,19 @@ func (s *Sync) toVirtual(ctx context.Context, name string, p *Partition, physica
 	return min(v, p.bounds.End), err
 }
 
-// rememberStart stores a share group's start offset on the destination. If the broker's offset (physical) is unchanged, no client has moved
-// the group. A truncation or a loss of records may still have changed the offset that clients see (virtual), so the entry is updated
-// without counting that as a client's move.
+// rememberStart stores a share group's start offset on the destination, as the broker counts it (physical) and as clients see it (virtual).
+// If the broker's offset is unchanged, no client has moved the group. But a truncation or a loss of records may have changed the offset
+// that clients see. That change is applied without counting as a client's commit.
 func (s *Sync) rememberStart(g *groupState, p *Partition, physical, virtual int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	places := g.shares().physical
-	if was, ok := places[p]; ok && was == physical {
+	starts := g.shares().physical
+	if was, ok := starts[p]; ok && was == physical {
 		if e := g.entry(p); e != nil && e.dst.At >= 0 {
 			e.dst.At = virtual
 		}
 	}
-	places[p] = physical
+	starts[p] = physical
 }
 
 // targetStart returns the start offset that a share group should have on the destination, as clients see it. It returns -1 if the group has

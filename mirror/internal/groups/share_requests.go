@@ -127,7 +127,7 @@ func (c *groupClient) alterShare(ctx context.Context, group string, list []parti
 		p.StartOffset = x.At
 		req.Topics[ti].Partitions = append(req.Topics[ti].Partitions, p)
 	}
-	return c.changeOffsets(ctx, group, list, func(broker int32, tell func(string, int32, error) bool) error {
+	return c.changeOffsets(ctx, group, list, func(broker int32, onResult func(string, int32, error) bool) error {
 		if can, err := c.supportedAPIs(ctx, broker); err != nil {
 			return err
 		} else if !can.share {
@@ -143,7 +143,7 @@ func (c *groupClient) alterShare(ctx context.Context, group string, list []parti
 		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				tell(t.Topic, p.Partition, withMessage(p.ErrorCode, p.ErrorMessage))
+				onResult(t.Topic, p.Partition, withMessage(p.ErrorCode, p.ErrorMessage))
 			}
 		}
 		return nil

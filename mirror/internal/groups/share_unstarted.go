@@ -17,12 +17,12 @@ import (
 // The source reports the start offset -1 for a share group's partition until the group has acknowledged a record in that partition. It also
 // reports -1 when its share coordinator fails to respond. Neither case is a deletion, so a start offset that is already known is kept.
 //
-// If no start offset is known and the group begins at the log's end, Lockstep assumes the end that the source has when it first lists the
-// partition for the group. The partition is listed before it is assigned to members. So the assumed offset is not above the offset at which
-// their first fetch begins (M12).
+// If no start offset is known and the group begins at the log's end, Lockstep assumes a start offset. It uses the source's end offset from
+// the time when the source first lists the partition for the group. The partition is listed before it is assigned to members. So the
+// assumed offset is not above the offset at which the members' first fetch begins (M12).
 
-// shareState holds the extra state for copying one share group's start offsets: the start offsets that Lockstep has assumed because the
-// source had none yet, and the start offsets as the destination's broker counts them.
+// shareState holds the extra state for copying one share group's start offsets. It has the start offsets that Lockstep has assumed because
+// the source had none yet. It also has the start offsets as the destination's broker counts them.
 type shareState struct {
 	assumed  map[*Partition]int64 // the source's end offsets that are used in place of a missing start offset
 	physical map[*Partition]int64 // the start offset that was last read from or written to the destination, in the broker's numbering
@@ -48,7 +48,8 @@ func (g *groupState) isAssumed(e *offsetEntry) bool {
 // again.
 const resetConfigTTL = 10 * time.Second
 
-// fillStarts replaces the start offsets of -1 in the source's response, and returns those for which it has assumed the log's end.
+// fillStarts replaces a share group's start offsets of -1 in the source's response, with the last known start offset or with the log's end.
+// It returns the start offsets for which it has assumed the log's end.
 func (s *Sync) fillStarts(ctx context.Context, name string, ts []kmsg.OffsetFetchResponseGroupTopic, x syncPass) map[*Partition]int64 {
 	blank := s.keepStarts(name, ts, x)
 	topics := []string{}
@@ -133,9 +134,9 @@ func (s *Sync) keepStarts(
 	return blank
 }
 
-// decideAssumed decides what to do with a start offset that is only assumed. It returns false if the usual rule applies. An assumed offset
-// never replaces a start offset that the destination has. It is also not written while the copy ends below it, because a lowered start
-// offset is worse than none.
+// decideAssumed decides what to do with a share group's start offset that the source has not reported, and that Lockstep has only assumed.
+// It returns false if the usual rule applies. An assumed offset never replaces a start offset that the destination has. It is also not
+// written while the copy ends below it, because a lowered start offset is worse than none.
 func decideAssumed(e *offsetEntry) (_ Decision, ok bool) {
 	switch b := &e.part.bounds; {
 	case e.dst.At >= 0:

@@ -9,8 +9,8 @@ import (
 )
 
 // A source that has lost its offsets topic responds as if every group had been deleted. The destination's offsets are then the only ones
-// left. So when many groups vanish at once, Lockstep stops treating their offsets as its copies. Like offsets that clients have committed,
-// they are then never deleted by any instance. They are copied again when the source has a new commit.
+// left. So when many groups vanish at once, Lockstep treats their offsets on the destination as if clients had committed them. No instance
+// then deletes those offsets. A group's offset is copied again when the source has a new commit.
 
 // preventMassDeletion removes the deletions from the jobs if the source has lost many groups at once, or if that can't be checked now.
 func (s *Sync) preventMassDeletion(ctx context.Context, jobs []commitJob) {
@@ -56,8 +56,8 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 			}
 		}
 	}
-	// The groups of a recent loss no longer count as copied, so the remaining groups of that loss may seem few. So during a recent loss,
-	// any number of vanished groups counts as part of the loss.
+	// The groups that vanished in a recent mass loss no longer count as copied. The groups that vanish after them may then seem too few for
+	// a mass loss. So while a loss is recent, any number of vanished groups counts as part of it.
 	known := lossnote.Of(s.o.Notes, s.o.Mirror, lossnote.Groups)
 	goesOn := known != nil && !known.Accepted && s.now().Sub(known.At) < lossnote.Window
 	if !goesOn && !lossnote.IsMassLoss(len(copies), len(copies)) {
@@ -99,7 +99,7 @@ func (s *Sync) lostGroups(ctx context.Context) (map[string]bool, error) {
 		return nil, err
 	}
 	if !goesOn && !lossnote.IsMassLoss(len(gone), len(copies)) {
-		return nil, nil // Without the groups of deleted topics, so few are gone that they count as ordinary deletions.
+		return nil, nil // Apart from the groups of deleted topics, only a few groups are gone. They count as ordinary deletions.
 	}
 	return gone, nil
 }

@@ -33,7 +33,7 @@ type syncedPair struct{ src, dst Offset }
 type offsetEntry struct {
 	part *Partition
 	read sourceCommit // the newest commit that was read from the source
-	src  Offset       // the newest commit from the source that the commit barrier has released
+	src  Offset       // the newest commit from the source that may be copied, because the records that it waited for are mirrored
 	meta uint64       // the hash of src's metadata
 	text *string
 	dst  Offset     // the newest offset that was seen on the destination
@@ -46,11 +46,11 @@ type offsetEntry struct {
 	absent          bool // the source's newest response omitted the partition
 	sourceMoved     bool // the source's offset has changed, and no comparison with the destination has processed that yet
 	isCopy          bool // dst counts as Lockstep's copy, and may be lowered or deleted; see [OriginSource]
-	clientCommitted bool // a client has committed on the destination since dst last counted as Lockstep's copy
+	clientCommitted bool // a client has committed on the destination since Lockstep last treated dst as copied from the source
 	dstReadFailed   bool // the newest try to read dst has failed
-	blocked         bool // the commit in read waits at the commit barrier
+	blocked         bool // the commit in read still waits until the records that its group may have produced are mirrored
 	compared        bool // dst has been read
-	wasSynced       bool // dst has been in sync with the source, or was found at a failover and may be Lockstep's copy
+	wasSynced       bool // dst has been in sync with the source, or dst was found at a failover and Lockstep may have copied it
 	pending         bool // the partition's report lists src as still to be written
 	reason          Reason
 	unreadReason    Reason // why the offset could not be read in the source's newest response, or 0
@@ -62,7 +62,7 @@ type offsetEntry struct {
 	written int64 // when dst was last written, or was first found to be in sync
 }
 
-// release makes c the offset that the destination should get.
+// release makes c the offset that the destination should get. It is called when c no longer has to wait for records to be mirrored.
 func (e *offsetEntry) release(c sourceCommit) {
 	if c.meta != e.meta || c.text != nil {
 		e.text = c.text
@@ -115,13 +115,13 @@ func (g *groupState) setReason(r Reason, err error, now time.Time) {
 }
 
 // rewriteAfter is the age at which an unchanged offset is committed again on the destination. Brokers delete the offsets of a group without
-// members after offsets.retention.minutes, 7 days by default. That would also hit a group that is running on the source but has nothing new
-// to read.
+// members after offsets.retention.minutes, 7 days by default. Without the repeated commit, a group that runs on the source but has nothing
+// new to read would lose its copied offsets.
 const rewriteAfter = 12 * time.Hour
 
-// updateDestination stores the offset that was read from the destination, and decides whether it counts as Lockstep's copy. The cluster on
-// which the offset changed last takes precedence, and the source does if both offsets have changed. While the group has members on the
-// destination, changes on the source are ignored. Otherwise the group would be rewound long afterwards.
+// updateDestination stores the offset that was read from the destination, and decides whether the source's offset may overwrite it
+// (isCopy). The cluster on which the offset changed last takes precedence. If both offsets have changed, the source takes precedence. While
+// the group has members on the destination, changes on the source are ignored. Otherwise the group would be rewound long afterwards.
 func (e *offsetEntry) updateDestination(dst Offset, members bool) {
 	moved := e.compared && dst.At != e.dst.At
 	e.dst = dst
@@ -150,13 +150,13 @@ func (e *offsetEntry) sourceUnknown() bool {
 	case e.outdated:
 		return true // The source's response dates from before the partition's last failover, and the group may have moved since.
 	}
-	// The group's first commit still waits at the commit barrier, so the -1 in src doesn't mean a deletion.
+	// The group's first commit still waits for records to be mirrored, so the -1 in src doesn't mean a deletion.
 	return e.blocked && e.src.At == -1
 }
 
 // facts returns the inputs that [Decide] needs about this offset, besides the two clusters' offsets and the log.
-func (e *offsetEntry) facts(members bool, order Overrides) *OffsetFacts {
-	k := &OffsetFacts{SourceUnknown: e.sourceUnknown(), Members: members, Overrides: order}
+func (e *offsetEntry) facts(members bool, overrides Overrides) *OffsetFacts {
+	k := &OffsetFacts{SourceUnknown: e.sourceUnknown(), Members: members, Overrides: overrides}
 	switch {
 	case !e.part.bounds.FailedOver && e.isCopy:
 		k.Origin = OriginSource
@@ -180,9 +180,11 @@ func (e *offsetEntry) settled() bool {
 	case e.reason != Synced || !e.wasSynced:
 		return false // The last comparison has not left the two offsets matching.
 	case e.last.src != e.src:
-		return false // The commit barrier has released a newer offset since.
+		return false // A newer offset from the source has become ready to be copied since the last comparison.
 	case e.dst.At != e.src.At || e.text != nil:
-		return false // The destination has another offset, such as the log's end, or may still lack the metadata.
+		// The destination has a different offset, for example because the offset was lowered to the log's end. Or the destination may still
+		// lack the metadata.
+		return false
 	case e.comparedCycle < e.part.beganCycle:
 		return false // The offset has not been compared since the partition's mirroring began or resumed.
 	}
@@ -236,7 +238,7 @@ func (e *offsetEntry) isEcho() bool {
 }
 
 // updateSource stores the source's response for this offset, and reports whether the commit has changed. swept is set if all groups have
-// been read for the partition before. In that case, a group's first offset counts as a new commit.
+// been read once since the partition's mirroring began. In that case, a group's first offset counts as a new commit.
 func (e *offsetEntry) updateSource(a *kmsg.OffsetFetchResponseGroupTopicPartition, swept bool) bool {
 	if e.isEcho() {
 		return false
@@ -352,7 +354,7 @@ func sourceReason(err error) Reason {
 		return SourceDenied
 	}
 	if errors.Is(err, errNoShareAPI) || errors.Is(err, kerr.InvalidRequest) {
-		// INVALID_REQUEST comes from an earlier Lockstep release that is a proxy for the source.
+		// INVALID_REQUEST is the response of an earlier Lockstep release, if the source is reached through that release's proxy.
 		return ShareUnsupported
 	}
 	return SourceUnavailable

@@ -29,7 +29,7 @@ type Status struct {
 	Synced            time.Time // when the offset was last in sync, or zero if it never was
 }
 
-// Status returns the offsets that keep selects.
+// Status returns the sync status of each group offset for which keep returns true.
 func (s *Sync) Status(mirror string, keep func(mirror, group, topic string) bool) []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -203,16 +203,16 @@ func (m *Metrics) add(mirror string, s *Sync) {
 var (
 	descGroups = prometheus.NewDesc("lockstep_groups_synced",
 		"Groups of which every offset is in step, of the partitions that this instance mirrors.", []string{"mirror"}, nil)
-	descSkips = prometheus.NewDesc("lockstep_groups_offsets",
+	descOffsets = prometheus.NewDesc("lockstep_groups_offsets",
 		"Offsets of groups (one for each group and partition) by what became of them: synced, or why not.",
 		[]string{"mirror", "reason"}, nil)
 	descAge = prometheus.NewDesc("lockstep_groups_sync_age_seconds",
 		"Time since the newest whole sync of group offsets.", []string{"mirror"}, nil)
 	descDenied = prometheus.NewDesc("lockstep_groups_source_denied",
 		"1 while the source's user may not describe groups that should be carried over.", []string{"mirror"}, nil)
-	descHeld = prometheus.NewDesc("lockstep_groups_held_seconds",
+	descBlocked = prometheus.NewDesc("lockstep_groups_held_seconds",
 		"How long the oldest group offsets have waited for partitions to catch up.", []string{"mirror"}, nil)
-	descOwed = prometheus.NewDesc("lockstep_groups_owed",
+	descPending = prometheus.NewDesc("lockstep_groups_owed",
 		"Groups whose last offsets from the source are still to be written after a failover.", []string{"mirror"}, nil)
 	descFeed = prometheus.NewDesc("lockstep_groups_following",
 		"1 while the source's offsets topic is followed, 0 while groups are polled.", []string{"mirror"}, nil)
@@ -223,11 +223,11 @@ type groupsCollector struct{ m *Metrics }
 
 func (c groupsCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- descGroups
-	ch <- descSkips
+	ch <- descOffsets
 	ch <- descAge
 	ch <- descDenied
-	ch <- descHeld
-	ch <- descOwed
+	ch <- descBlocked
+	ch <- descPending
 	ch <- descFeed
 }
 
@@ -243,11 +243,11 @@ func (c groupsCollector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(descGroups, prometheus.GaugeValue, float64(synced), name)
 		ch <- prometheus.MustNewConstMetric(descAge, prometheus.GaugeValue, time.Since(done).Seconds(), name)
 		ch <- prometheus.MustNewConstMetric(descDenied, prometheus.GaugeValue, float64(boolToInt(h.denied)), name)
-		ch <- prometheus.MustNewConstMetric(descHeld, prometheus.GaugeValue, h.blockedFor.Seconds(), name)
-		ch <- prometheus.MustNewConstMetric(descOwed, prometheus.GaugeValue, float64(h.pendingGroups), name)
+		ch <- prometheus.MustNewConstMetric(descBlocked, prometheus.GaugeValue, h.blockedFor.Seconds(), name)
+		ch <- prometheus.MustNewConstMetric(descPending, prometheus.GaugeValue, float64(h.pendingGroups), name)
 		ch <- prometheus.MustNewConstMetric(descFeed, prometheus.GaugeValue, float64(boolToInt(s.feed.running.Load())), name)
 		for r := Synced; r < reasonEnd; r++ {
-			ch <- prometheus.MustNewConstMetric(descSkips, prometheus.GaugeValue, float64(by[r]), name, r.String())
+			ch <- prometheus.MustNewConstMetric(descOffsets, prometheus.GaugeValue, float64(by[r]), name, r.String())
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 // With topics.begin_at, a copy may begin above the source's log start. A group whose offset lies in between gets the copy's start as its
 // offset, and would never read the records before that start. Status must warn of this.
 
-// missed returns how many offsets the group has yet to read on the source that lie before the copy's start.
+// missed returns how many of the group's unread offsets on the source lie before the copy's start.
 func (e *offsetEntry) missed() int64 {
 	b := &e.part.bounds
 	if e.src.At >= 0 {
@@ -53,8 +53,8 @@ func (s *Sync) findMisses() []verdict.Trouble {
 	}}
 }
 
-// wouldMiss returns the message for a group that has not read n records which the copy lacks. The text differs from
-// [groupreport.WouldSkip], because that text marks an offset which a rewind can correct.
+// wouldMiss returns the message for a group whose next n records are missing from the copy. The text differs from [groupreport.WouldSkip],
+// because WouldSkip marks an offset that a rewind can correct.
 func wouldMiss(n int64) string {
 	return "has not read " + plural.Of(n, "record") + " that the copy lacks"
 }

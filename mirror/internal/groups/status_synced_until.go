@@ -48,8 +48,8 @@ func (s *Sync) updateSafeTime(before time.Time, cycleErr error) {
 		c.Why = cycleErr.Error()
 	}
 	// Safe is cleared while a new partition may have commits that are not copied, because only a read of all groups finds them. Safe is
-	// also cleared if the source has groups and this instance has no partition. That happens while topics are copied anew, and the verdict
-	// would wrongly apply the old time to the new copies.
+	// also cleared if the source has groups and this instance has no partition. That happens while topics are copied anew. The verdict
+	// would otherwise apply the old time to the new copies.
 	unread := s.mayHaveUncopied() || (len(s.topics) == 0 && len(s.plan.watched) > 0)
 	if unread {
 		c.Safe = time.Time{}
@@ -70,25 +70,25 @@ func (s *Sync) updateSafeTime(before time.Time, cycleErr error) {
 	}
 }
 
-// committedAfter returns a time that precedes all commits in r, or zero if no such time is known. r is a round of the commit barrier that
-// the last sync cycle has begun.
+// committedAfter returns a time that precedes all commits in r, or zero if no such time is known. r is a batch of waiting offsets that the
+// last sync cycle has begun.
 func (s *Sync) committedAfter(r *barrierRound, before time.Time) time.Time {
 	// The first read of all groups for a partition finds commits of any age. If the topic was copied anew, the destination has none of
 	// those commits.
 	firstSweep := func(h blockedOffset) bool {
 		return h.part.beganCycle > s.safeTimeSweep && !ledger.IsDrillTopic(h.part.Topic)
 	}
-	for _, held := range r.offsets {
-		if slices.ContainsFunc(held, firstSweep) {
+	for _, blocked := range r.offsets {
+		if slices.ContainsFunc(blocked, firstSweep) {
 			return time.Time{}
 		}
 	}
 	return before
 }
 
-// mayHaveUncopied reports whether a group may have an offset in a partition that has not been ready for syncing yet, either ever or since
-// its failover. The verdict warns of such a partition only until the partition is mirrored. But the offset can reach the destination up to
-// one sync cycle later. The caller must hold mu.
+// mayHaveUncopied reports whether a group may have an offset in a partition that is not ready for syncing yet. Only a partition that is
+// new, or is about to be mirrored again after a failover, counts. The verdict warns of such a partition only until the partition is
+// mirrored, but the offset can reach the destination up to one sync cycle later. The caller must hold mu.
 func (s *Sync) mayHaveUncopied() bool {
 	for _, p := range s.activeParts() {
 		if p.reason != NotReady || ledger.IsDrillTopic(p.Topic) {
@@ -113,9 +113,9 @@ func (s *Sync) mayHaveUncopied() bool {
 	return false
 }
 
-// findUnwritten returns a message about one group with an offset or a deletion that should be on the destination but is not. lost reports
-// that a copied offset has vanished from the destination. In that case, there is no limit to how far a failover would rewind the group. The
-// caller must hold mu.
+// findUnwritten returns a message about one group whose offset should have been written or deleted on the destination, but was not. lost
+// reports that a copied offset has vanished from the destination. In that case, there is no limit to how far a failover would rewind the
+// group. The caller must hold mu.
 func (s *Sync) findUnwritten() (why string, lost bool) {
 	first := ""
 	for name := range s.toCompare {
@@ -142,8 +142,7 @@ func (s *Sync) findUnwritten() (why string, lost bool) {
 	return why, lost
 }
 
-// unwritten reports whether the destination lacks the offset that the commit barrier has released, so that a failover would rewind the
-// group.
+// unwritten reports whether the destination lacks an offset that is ready to be copied, so that a failover would rewind the group.
 func (e *offsetEntry) unwritten() bool {
 	p := e.part
 	switch {
@@ -151,7 +150,8 @@ func (e *offsetEntry) unwritten() bool {
 		return false
 	case p.reason == Stopped, p.reason != 0 && p.lastSyncDone: // The partition is failed over, so the source's commits are ignored.
 		return false
-	case p.reason != 0 && p.lastLog == nil: // The partition has never been ready, which [Sync.mayHaveUncopied] covers.
+	case p.reason != 0 && p.lastLog == nil:
+		// The partition has never been ready for syncing. [Sync.mayHaveUncopied] handles that case.
 		return false
 	case e.reason == Synced && e.last.src == e.src:
 		// An offset that was lowered to the copy's end counts as written only while that end is known to be unchanged.
@@ -159,8 +159,8 @@ func (e *offsetEntry) unwritten() bool {
 	case e.reason == ClientCommitted: // A client has committed on the destination, so a failover doesn't change the group's position.
 		return false
 	case e.reason == HasMembers && (e.clientCommitted || e.dst.At > e.src.At):
-		// The group has moved to the destination. Members alone don't show that, because a switch or a failover may have left stale members
-		// behind.
+		// The group has moved to the destination. Having members on the destination is not enough to show that, because a switch or a
+		// failover may have left stale members behind.
 		return false
 	case e.src.At < 0 && (!e.isCopy || e.sourceUnknown()): // there is nothing to write or to delete
 		return false

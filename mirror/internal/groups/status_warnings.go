@@ -17,11 +17,11 @@ import (
 // syncHealth is the overall condition of one mirror's copying of group offsets, such as missing rights and how long offsets have waited.
 // `lockstep status` and the metrics report it.
 type syncHealth struct {
-	swept         time.Time // when the newest read of all groups ended
-	hidden        grouprights.DeniedPatterns
-	denied        bool          // missing rights prevent groups' offsets from being copied
-	blockedFor    time.Duration // how long the oldest offsets have waited at the commit barrier
-	pendingGroups int           // the number of groups with offsets that are still to be written after a failover
+	swept          time.Time // when the newest read of all groups ended
+	deniedPatterns grouprights.DeniedPatterns
+	denied         bool          // missing rights prevent groups' offsets from being copied
+	blockedFor     time.Duration // how long the oldest offsets have waited for partitions to catch up
+	pendingGroups  int           // the number of groups with offsets that are still to be written after a failover
 
 	dstListFailed bool // ListGroups fails on the destination
 
@@ -30,7 +30,8 @@ type syncHealth struct {
 	syncedUntil verdict.GroupSync
 }
 
-// An offset is shown as waiting after blockedShowAfter at the commit barrier. Status warns of the wait after blockedWarnAfter.
+// An offset that waits for partitions to catch up is shown as waiting after blockedShowAfter. Status warns of the wait after
+// blockedWarnAfter.
 const (
 	blockedShowAfter = 2 * time.Second
 	blockedWarnAfter = 10 * time.Second
@@ -51,7 +52,7 @@ func (s *Sync) checkRights(ctx context.Context) {
 	}
 	if err == nil {
 		s.mu.Lock()
-		s.health.hidden = hidden
+		s.health.deniedPatterns = hidden
 		s.mu.Unlock()
 	}
 }
@@ -86,7 +87,7 @@ func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
 			fmt.Sprintf("the source's user may not describe groups %s, so their offsets are not carried over. "+
 				"Grant it Describe on them, or list them in groups.exclude", quoteSome(refused)),
 		})
-	} else if hidden := s.health.hidden; len(hidden) > 0 {
+	} else if hidden := s.health.deniedPatterns; len(hidden) > 0 {
 		denied = len(s.plan.watched) == 0
 		warnings = append(warnings, Warning{"groups that Lockstep may not see", hidden.Explain(len(s.plan.watched))})
 	}
@@ -106,14 +107,14 @@ func (s *Sync) coverageWarnings() (warnings []Warning, denied bool) {
 	return warnings, denied
 }
 
-// exemptBehind returns the partitions that group offsets don't wait for, and whose copies have not reached the source's last known high
-// watermark.
+// exemptBehind returns the partitions that group offsets don't wait for, although their copies are behind the source's last known high
+// watermarks.
 func (s *Sync) exemptBehind() []partkey.Key {
-	if t := &s.barrier; len(t.exemptBehind) > 0 {
-		reach := s.copyProgress()
-		t.exemptBehind = slices.DeleteFunc(t.exemptBehind, func(k partkey.Key) bool {
-			end, known := t.ends[k]
-			return known && reach[k].Copied >= end.offset
+	if b := &s.barrier; len(b.exemptBehind) > 0 {
+		progress := s.copyProgress()
+		b.exemptBehind = slices.DeleteFunc(b.exemptBehind, func(k partkey.Key) bool {
+			end, known := b.ends[k]
+			return known && progress[k].Copied >= end.offset
 		})
 	}
 	return s.barrier.exemptBehind
@@ -123,7 +124,7 @@ func (s *Sync) exemptBehind() []partkey.Key {
 func (s *Sync) updateHealth() {
 	var warnings []Warning
 	var denied bool
-	var held time.Duration
+	var blockedFor time.Duration
 	if s.barrier.running {
 		warnings, denied = s.coverageWarnings()
 	}
@@ -131,9 +132,9 @@ func (s *Sync) updateHealth() {
 		s.log.Warn("rights on the source's groups are missing", "detail", warnings[0].Text)
 	}
 	if rounds := s.barrier.rounds; len(rounds) > 0 && s.feed.wanted.Load() {
-		held = s.now().Sub(rounds[0].since)
-		if held >= blockedWarnAfter && len(rounds[0].required) > 0 {
-			warnings = append(warnings, Warning{"group offsets held back", s.blockedWarning(rounds[0].required, held)})
+		blockedFor = s.now().Sub(rounds[0].since)
+		if blockedFor >= blockedWarnAfter && len(rounds[0].required) > 0 {
+			warnings = append(warnings, Warning{"group offsets held back", s.blockedWarning(rounds[0].required, blockedFor)})
 		}
 	}
 	pending := map[string]bool{}
@@ -156,7 +157,7 @@ func (s *Sync) updateHealth() {
 	}
 	s.mu.Lock()
 	s.health.denied = denied
-	s.health.blockedFor = held
+	s.health.blockedFor = blockedFor
 	s.health.pendingGroups = len(pending)
 	if denied {
 		s.health.deniedWhy = warnings[0].Text
@@ -165,11 +166,11 @@ func (s *Sync) updateHealth() {
 	s.o.Warn(warnings)
 }
 
-// blockedWarning returns the warning about offsets that have waited at the commit barrier for a long time.
-func (s *Sync) blockedWarning(n requiredEnds, held time.Duration) string {
+// blockedWarning returns the warning about offsets that have waited a long time for partitions to catch up.
+func (s *Sync) blockedWarning(n requiredEnds, blockedFor time.Duration) string {
 	keys := slices.Collect(maps.Keys(n))
 	text := fmt.Sprintf("group offsets have waited %v for partitions %s to catch up: after a failover now, consumers would read that much again",
-		held.Round(time.Second), quoteSomeKeys(keys))
+		blockedFor.Round(time.Second), quoteSomeKeys(keys))
 	keys = slices.DeleteFunc(keys, func(k partkey.Key) bool { return s.barrier.lagStates[k] == nil || !s.barrier.lagStates[k].paused })
 	if len(keys) == 0 {
 		return text

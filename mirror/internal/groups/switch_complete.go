@@ -17,8 +17,8 @@ import (
 // SwitchSyncResult is the outcome of the last sync of group offsets that a switch makes before it decides to move the clients. It says
 // which partitions are in sync, and so can fail over after the decision, and which must fail over before.
 type SwitchSyncResult struct {
-	// Behind holds the partitions with an offset that is not in sync. Such an offset can be listed only in the report that the partition's
-	// failover stores.
+	// Behind holds the partitions in which a group's offset is not in sync, or may not be. Such an offset can be listed only in the
+	// partition's own report, which the partition's failover stores.
 	Behind     map[partkey.Key]bool
 	IdleTopics map[string]bool    // the idle topics whose offsets are in sync
 	Report     groupreport.Report // the combined report of all partitions that are in sync
@@ -53,8 +53,8 @@ func (s *Sync) fillSwitchResult(x *lastSyncRequest, parts partSet, last syncPass
 		behind := len(r.Behind)+r.Unlisted > 0
 		unconfirmed := last.fenced && !r.AllRead // The switch is FENCED, so the source is alive, but it has not responded for all groups.
 		if behind || r.ReadUntil.IsZero() || unconfirmed {
-			// An offset differs, or may differ. So the partition must fail over before the switch's decision, because only a failover
-			// stores the partition's own report. ReadUntil is zero if it is not known up to when the source's commits were read.
+			// An offset differs, or may differ. So the partition must fail over before the switch decides to move the clients, and that
+			// failover stores the partition's own report. ReadUntil is zero if it is not known up to when the source's commits were read.
 			x.result.Behind[p.Key] = true
 			continue
 		}
@@ -70,15 +70,15 @@ func (s *Sync) fillSwitchResult(x *lastSyncRequest, parts partSet, last syncPass
 	return taken
 }
 
-// expectedFailovers holds how many partitions are about to fail over after a switch's decision, and how long to wait for all of them. The
-// failovers are handled together, so that they need few ledger transactions.
+// expectedFailovers holds how many partitions are about to fail over after a switch has decided to move the clients, and how long to wait
+// for all of them. The failovers are handled together, so that they need few ledger transactions.
 type expectedFailovers struct {
 	count int
 	until time.Time
 }
 
-// gatherPerFailover is how much each expected failover extends the wait for all of them. The wait times out if one of the partitions has no
-// leader.
+// gatherPerFailover is the time, per partition, for which the failovers after a switch wait for each other. The wait times out if one of
+// the partitions has no leader.
 const gatherPerFailover = 500 * time.Microsecond
 
 // ExpectFailovers announces that count partitions will fail over after a switch's decision. Their calls of LastSync then return together,
@@ -89,14 +89,14 @@ func (s *Sync) ExpectFailovers(count int) {
 	s.expected = expectedFailovers{count, time.Now().Add(gatherWait + time.Duration(count)*gatherPerFailover)}
 }
 
-// finishDecided handles the waiting failovers that follow a switch's decision, and reports whether there were any. If another instance made
-// the partition's last sync, this instance knows nothing about the groups, and the report says so.
+// finishDecided handles the failovers that wait after a switch has decided to move the clients, and reports whether there were any. If
+// another instance made a partition's last sync, this instance knows nothing about the groups, and the partition's report says so.
 func (s *Sync) finishDecided(ctx context.Context) bool {
 	s.mu.Lock()
 	x := s.expected
 	s.expected = expectedFailovers{}
 	s.mu.Unlock()
-	s.awaitWaiting(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.count })
+	s.awaitRequests(ctx, time.Until(x.until), func(waiting int) bool { return waiting >= x.count })
 
 	parts := partSet{}
 	requestOf := map[*Partition]*lastSyncRequest{}
@@ -108,7 +108,8 @@ func (s *Sync) finishDecided(ctx context.Context) bool {
 			if !p.lastSyncDone || p.report == nil {
 				p.report = &report{}
 			}
-			// The note is read again, because an earlier try of the failover may not have stored it.
+			// The list of copied offsets is read from the ledger again, because an earlier try of the failover may have failed to store its
+			// new list.
 			p.copies = groupreport.ReadCopies(s.o.Notes, p.Topic, p.Partition)
 			now := s.now().Unix()
 			p.bounds = b

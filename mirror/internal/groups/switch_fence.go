@@ -30,8 +30,8 @@ const (
 	// fencedWait limits the waits for commit markers and for other partitions during a switch. It is long, because the switch has its own
 	// time limit, and giving up earlier would only make the switch fail.
 	fencedWait = 10 * time.Second
-	// fencedGather is how much each expected partition extends the wait in gatherRequests. The wait pays off, because a sync for only some
-	// partitions delays the remaining partitions.
+	// fencedGather is the time, per partition, for which a switch's last sync waits until all partitions have requested it. The wait pays
+	// off, because a sync for only some partitions delays the remaining partitions.
 	fencedGather = 2 * time.Millisecond
 	// fencedCyclePause is how long, per partition, the regular sync cycles pause when a switch becomes FENCED.
 	fencedCyclePause = 300 * time.Microsecond
@@ -72,15 +72,15 @@ func (s *Sync) gatherRequests(ctx context.Context, x syncPass) {
 			expected++
 		}
 	}
-	s.awaitWaiting(ctx, gatherWait+time.Duration(expected)*fencedGather, func(waiting int) bool {
+	s.awaitRequests(ctx, gatherWait+time.Duration(expected)*fencedGather, func(waiting int) bool {
 		return waiting >= expected || !s.fenced()
 	})
 }
 
-// awaitWaiting returns when the function enough accepts the number of partitions that wait for their last sync, or when the time limit is
-// over.
-func (s *Sync) awaitWaiting(ctx context.Context, patience time.Duration, enough func(waiting int) bool) {
-	for limit := time.After(patience); ; {
+// awaitRequests waits until enough partitions have requested their last sync, or until the timeout. The function enough is called with the
+// current number of such partitions.
+func (s *Sync) awaitRequests(ctx context.Context, timeout time.Duration, enough func(waiting int) bool) {
+	for limit := time.After(timeout); ; {
 		s.mu.Lock()
 		waiting := 0
 		for _, x := range s.waiting {
@@ -100,7 +100,8 @@ func (s *Sync) awaitWaiting(ctx context.Context, patience time.Duration, enough 
 	}
 }
 
-// unfinished reports whether another try could improve a partition's report.
+// unfinished reports whether another try of the sync could help: for one of the partitions, some groups were not read or some offsets were
+// not written.
 func (ps partSet) unfinished() bool {
 	unwritten := func(o groupreport.UnsyncedOffset) bool {
 		return o.Pending || o.State == DestinationUnavailable.String()
@@ -156,38 +157,38 @@ func (c *groupClient) committingTxns(ctx context.Context) (ids map[string]bool, 
 	return ids, complete
 }
 
-// releaseFenced releases all offsets at the commit barrier as soon as the records that they wait for are mirrored. Unlike release, it also
-// waits for other instances' STOPPING partitions, because those instances are about to publish their progress.
+// releaseFenced allows all waiting offsets to be committed as soon as the records that their groups may have produced are mirrored. Unlike
+// release, it also waits for other instances' STOPPING partitions, because those instances are about to publish their progress.
 func (s *Sync) releaseFenced(ctx context.Context, x syncPass) {
 	if len(s.barrier.rounds) == 0 {
 		return
 	}
 	last := s.barrier.openRound(s.now())
-	var reach map[partkey.Key]CopyProgress
-	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(reach))) {
+	var progress map[partkey.Key]CopyProgress
+	for until := time.Now().Add(fencedWait); ; backoff.Sleep(ctx, fencedPoll+perItem/10*time.Duration(len(progress))) {
 		if last.endsReadAt.IsZero() || slices.Contains(slices.Collect(maps.Values(last.required)), unknownEnd) {
 			last.endsReadAt = time.Time{}
 			if s.awaitMarkers(ctx) {
 				s.readEnds(ctx, s.withPeers(s.fencedProgress()), x)
 			}
 		}
-		reach = s.withPeers(s.fencedProgress())
-		s.passRounds(reach, x)
+		progress = s.withPeers(s.fencedProgress())
+		s.releaseReadyRounds(progress, x)
 		switch {
 		case len(s.barrier.rounds) == 0:
 			return // All offsets have been released.
-		case last.required.unreachable(reach):
+		case last.required.unreachable(progress):
 			return // The records that the offsets wait for will never be mirrored.
 		case ctx.Err() != nil, !s.fenced(), time.Now().After(until):
-			return // The switch is no longer FENCED, or the time is over. The offsets stay at the commit barrier.
+			return // The switch is no longer FENCED, or the time is over. The offsets are not released.
 		}
 	}
 }
 
-// unreachable reports whether a partition's mirroring has ended before the partition reached its required end.
-func (n requiredEnds) unreachable(reach map[partkey.Key]CopyProgress) bool {
+// unreachable reports whether a partition's mirroring has ended below the high watermark that offsets wait for.
+func (n requiredEnds) unreachable(progress map[partkey.Key]CopyProgress) bool {
 	for k, end := range n {
-		switch r := reach[k]; {
+		switch r := progress[k]; {
 		case end == unknownEnd:
 			// The source has not returned its high watermark, so the copy may already have all required records.
 		case r.State == FailedOver:

@@ -7,8 +7,8 @@ import (
 )
 
 // This file handles the topics that a switch has found idle and fully copied. Their partitions are still mirrored during the switch's last
-// sync of the groups, which treats their offsets as a regular sync does. That is enough if both clusters have the same offsets afterwards.
-// Otherwise the topic needs a failover's own last sync, which uses the final log end and stores a report.
+// sync of the groups, so their offsets are treated as in a regular sync. That is enough if both clusters have the same offsets afterwards.
+// Otherwise the topic needs the usual last sync of a failover, which uses the final log end and stores a report.
 
 // UnsyncedTopics returns the topics in which a group's offset differs between the clusters. A switch can't treat these topics as idle.
 func (s *Sync) UnsyncedTopics() map[string]bool {
@@ -65,10 +65,10 @@ func (s *Sync) syncedTopics(topics map[string]bool) map[string]bool {
 	if len(topics) == 0 {
 		return nil
 	}
-	// If zero_loss protects transactions, the zero-loss journal has the offsets that they have committed. The groups must have these
-	// offsets after the switch.
-	if s.outcomes != nil {
-		for _, o := range s.outcomes.Committed() {
+	// If zero_loss protects transactions, its journal of transaction outcomes has the offsets that the transactions have committed. The
+	// groups must have these offsets after the switch.
+	if s.journal != nil {
+		for _, o := range s.journal.Committed() {
 			g := s.groups[o.Group]
 			p := s.find(o.Topic, o.Partition)
 			if p == nil || !s.o.Match(o.Group) {

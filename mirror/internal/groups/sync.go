@@ -19,15 +19,15 @@ import (
 
 // Options holds the settings and callbacks through which a [Sync], which copies group offsets, uses its mirror and the ledger.
 //
-// Changed, SwitchDecided, Fenced, FencedProgress, SourceLost, MovedGroups, Seats, Versions, SourceNotes, MirroredBack and FailedBack are
-// optional, and the other fields are required. The Sync holds no lock while it calls Partitions, Changed, Progress, Owns, AdvanceStart,
-// SourceID and Warn.
+// Changed, OwnershipSeq, SwitchDecided, Fenced, FencedProgress, SourceLost, MovedGroups, Seats, Versions, SourceNotes, MirroredBack and
+// FailedBack are optional, and the other fields are required. The Sync holds no lock while it calls Partitions, Changed, Progress, Owns,
+// AdvanceStart, SourceID and Warn.
 type Options struct {
 	Mirror   string
 	Match    func(group string) bool
 	Include  []string      // the regular expressions from which Match was built
 	Interval time.Duration // the time between two reads of all groups
-	Common   *SharedClients
+	Clients  *SharedClients
 	Logger   *slog.Logger
 	Metrics  *Metrics
 
@@ -40,8 +40,8 @@ type Options struct {
 	Progress func() map[partkey.Key]CopyProgress
 	// FencedProgress is like Progress, but omits the topics that a switch has found idle.
 	FencedProgress func() map[partkey.Key]CopyProgress
-	// Owns reports whether this instance still owns a partition, and whether the partition is still in the state that the caller expects:
-	// failed over if stopped is set, and mirrored otherwise.
+	// Owns reports whether this instance is still responsible for a partition, and the partition is in the expected state. The expected
+	// state is failed over if stopped is set, and mirrored otherwise.
 	Owns func(k partkey.Key, stopped bool) bool
 	// OwnershipSeq returns a number that changes whenever this instance takes a partition over. It is called under the Sync's lock.
 	OwnershipSeq func(partkey.Key) int64
@@ -66,8 +66,8 @@ type Options struct {
 	Warn func([]Warning)
 	// Fenced reports whether a switch currently keeps clients from committing on a source that is still running.
 	Fenced func() bool
-	// MovedGroups returns the sorted names of the groups that another mirror's switch has moved away from the source, or whose requests
-	// that switch currently makes wait.
+	// MovedGroups returns the sorted names of the groups that another mirror's switch has moved away from the source. It includes the
+	// groups that such a switch is moving now, while it makes their requests wait.
 	MovedGroups func() []string
 	// SourceLost reports whether an operator has declared the source lost, and the source has not responded during the failover either.
 	SourceLost func() bool
@@ -86,7 +86,7 @@ type PartitionView struct {
 // that this instance mirrors. It also makes the last sync of those offsets before a failover.
 type Sync struct {
 	o           Options
-	outcomes    TxnJournal // may be nil
+	journal     TxnJournal // may be nil
 	log         *slog.Logger
 	met         *mirrorMetrics
 	src, dst    *groupClient // used only by the goroutine that runs the sync cycles
@@ -126,14 +126,14 @@ type Sync struct {
 	health  syncHealth
 
 	// Any goroutine may change these fields, under mu.
-	hints    map[string]commitHint
-	waiting  []*lastSyncRequest
-	expected expectedFailovers
-	doubts   []seatnote.Attempt // the switch attempts in which a seat's commit got no response; see saveDoubts
-	cancel   context.CancelFunc // cancels the running sync cycle
+	hints               map[string]commitHint
+	waiting             []*lastSyncRequest
+	expected            expectedFailovers
+	unconfirmedAttempts []seatnote.Attempt // the switch attempts in which a seat's commit got no response; see saveUnconfirmedCommits
+	cancel              context.CancelFunc // cancels the running sync cycle
 }
 
-// New returns a Sync that has not connected yet. It must be called before the Run method of o.Common.
+// New returns a Sync that has not connected yet. It must be called before the Run method of o.Clients.
 func New(o Options) *Sync {
 	s := &Sync{
 		o:         o,
@@ -149,9 +149,9 @@ func New(o Options) *Sync {
 		hints:     map[string]commitHint{},
 	}
 	s.o.Match = func(group string) bool { return o.Match(group) && !s.hasMoved(group) }
-	s.src = o.Common.src
-	s.dst = o.Common.dst
-	o.Common.syncs = append(o.Common.syncs, s)
+	s.src = o.Clients.src
+	s.dst = o.Clients.dst
+	o.Clients.syncs = append(o.Clients.syncs, s)
 	o.Metrics.add(o.Mirror, s)
 	return s
 }
@@ -182,14 +182,14 @@ func (s *Sync) Run(ctx context.Context) error {
 		s.cancel = cancel
 		failingOver := len(s.waiting) > 0
 		s.mu.Unlock()
-		// The regular sync cycles pause during a switch. Clients wait for the switch's last sync and for the failovers after it, so these
-		// must not queue behind a cycle that examines very many partitions.
+		// The regular sync cycles pause during a switch. Clients wait for the switch's last sync, and for the failovers that follow it.
+		// Neither must queue behind a cycle that examines very many partitions.
 		fenced := s.fenced()
 		if fenced && (failingOver || !wasFenced) {
 			pause := min(fencedCyclePause*time.Duration(len(s.barrier.lagStates)), requestTimeout)
 			if !failingOver {
-				// No cycle should start now. The last sync would cancel the cycle's request, and that would close the connection which the
-				// last sync needs.
+				// No cycle should start now. The switch's last sync would cancel the cycle's request. Cancelling a request closes its
+				// connection, and the last sync needs that connection.
 				pause = max(pause, cycleInterval)
 			}
 			yield = began.Add(pause)
@@ -224,7 +224,7 @@ func (s *Sync) Run(ctx context.Context) error {
 		}
 		cancel()
 		select {
-		case <-time.After(next - time.Since(began) - s.o.Common.cycleSkew(began)):
+		case <-time.After(next - time.Since(began) - s.o.Clients.cycleSkew(began)):
 		case <-s.wake:
 		case <-ctx.Done():
 		}
@@ -237,7 +237,7 @@ func (s *Sync) Run(ctx context.Context) error {
 type syncPass struct {
 	scope     func(*Partition) bool // selects the partitions whose offsets may be written
 	only      []string              // the groups, or empty for all
-	Overrides                       // Force also releases the offsets that wait at the commit barrier
+	Overrides                       // Force also writes the offsets that still wait for records to be mirrored
 	// fenced marks the last sync of a switch.
 	fenced     bool
 	idleTopics map[string]bool // a switch's idle topics, which the pass covers although they are still mirrored
@@ -255,8 +255,8 @@ func (x syncPass) acceptsCommits(p *Partition) bool {
 
 func isMirrored(p *Partition) bool { return p.reason == 0 }
 
-// cycle runs one iteration of the sync loop. It reads the source's groups that are due, or all groups if whole is set. Then it commits the
-// offsets that the commit barrier has released, because the records that their groups may have produced are mirrored.
+// cycle runs one iteration of the sync loop. It reads the source's groups that are due, or all groups if whole is set. Then it commits
+// offsets on the destination. An offset is committed only once the records that its group may have produced are mirrored.
 func (s *Sync) cycle(ctx context.Context, whole bool) error {
 	s.cycles++
 	x := syncPass{scope: isMirrored}
@@ -334,17 +334,17 @@ func (s *Sync) updatePartitions() (ready, truncated bool) {
 		s.dropOthers(views)
 	}
 	resumed := partSet{}
-	for k, l := range views {
+	for k, view := range views {
 		p := s.part(k)
-		stopped := p.lastSyncDone
-		if p.reason != l.Why {
+		wasFailedOver := p.lastSyncDone
+		if p.reason != view.Why {
 			p.since = s.now().Unix()
 		}
-		p.Update(l.Bounds, l.Why, s.cycles)
-		if stopped && !p.lastSyncDone {
+		p.Update(view.Bounds, view.Why, s.cycles)
+		if wasFailedOver && !p.lastSyncDone {
 			resumed[p] = true
 		}
-		if l.Why == 0 {
+		if view.Why == 0 {
 			truncated = truncated || p.justTruncated()
 			s.plan.again = s.plan.again || p.beganCycle > s.plan.cycle
 			if !p.copiesLoaded && s.loadCopiesDue.IsZero() {
@@ -422,8 +422,8 @@ func (s *Sync) invalidateSource(parts partSet) {
 		})
 	}
 	for _, r := range s.barrier.rounds {
-		for g, held := range r.offsets {
-			r.offsets[g] = slices.DeleteFunc(held, func(h blockedOffset) bool { return parts[h.part] })
+		for g, blocked := range r.offsets {
+			r.offsets[g] = slices.DeleteFunc(blocked, func(h blockedOffset) bool { return parts[h.part] })
 		}
 	}
 }

@@ -84,7 +84,7 @@ func (r *groupRig) restart() {
 	r.s = New(Options{
 		AdvanceStart: func(k partkey.Key, start int64) { r.starts[k] = start },
 		Mirror:       "m", Match: func(g string) bool { return !strings.HasPrefix(g, "not-") }, Interval: time.Hour,
-		Common: common, Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
+		Clients: common, Logger: slog.New(slog.DiscardHandler), Metrics: NewMetrics(nil),
 		SourceID: func() string { return "" },
 		Owns:     func(partkey.Key, bool) bool { return true },
 		Progress: func() map[partkey.Key]CopyProgress { return maps.Clone(r.reach) },

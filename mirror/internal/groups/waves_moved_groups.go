@@ -16,8 +16,8 @@ func (s *Sync) currentMovedGroups() []string {
 }
 
 func (s *Sync) hasMoved(group string) bool {
-	left := s.movedGroups.Load()
-	return left != nil && sortedContains(*left, group)
+	moved := s.movedGroups.Load()
+	return moved != nil && sortedContains(*moved, group)
 }
 
 func sortedContains(sorted []string, name string) bool {
@@ -25,8 +25,8 @@ func sortedContains(sorted []string, name string) bool {
 	return found
 }
 
-// forgetMovedGroups forgets the groups that have moved to the destination with another mirror. It also has all the source's groups read
-// again, to find groups that have moved back. That read is costly, so forgetMovedGroups acts only if the set of moved groups has changed
+// forgetMovedGroups forgets the groups that have moved to the destination with another mirror. It also schedules a read of all the source's
+// groups, to find groups that have moved back. That read is costly, so forgetMovedGroups acts only if the set of moved groups has changed
 // since the last call.
 func (s *Sync) forgetMovedGroups() {
 	now := s.currentMovedGroups()
@@ -47,7 +47,7 @@ func (s *Sync) forgetMovedGroups() {
 			for i := range g.entries {
 				s.unmarkCopy(&g.entries[i])
 			}
-			g.entries = nil // A round of the commit barrier may still refer to the group.
+			g.entries = nil // The entries are cleared, because a batch of waiting offsets may still refer to the group.
 		}
 		delete(s.groups, name)
 		delete(s.plan.watched, name)
@@ -59,8 +59,8 @@ func (s *Sync) forgetMovedGroups() {
 
 // withoutMovedGroups removes the jobs of the groups that have moved with another mirror. The caller must hold s.writing.
 func (s *Sync) withoutMovedGroups(jobs []commitJob) []commitJob {
-	left := s.currentMovedGroups()
-	return slices.DeleteFunc(jobs, func(j commitJob) bool { return sortedContains(left, j.g.name) })
+	moved := s.currentMovedGroups()
+	return slices.DeleteFunc(jobs, func(j commitJob) bool { return sortedContains(moved, j.g.name) })
 }
 
 // AwaitWrites returns when no commit or deletion is under way for any group that [Options.MovedGroups] listed before the call.
@@ -69,5 +69,5 @@ func (s *Sync) AwaitWrites(ctx context.Context) error {
 		return err
 	}
 	s.writing.Release()
-	return s.saveDoubts(ctx)
+	return s.saveUnconfirmedCommits(ctx)
 }

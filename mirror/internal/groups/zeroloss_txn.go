@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// TxnJournal gives the sync of group offsets access to the zero-loss journal, the topic that stores the outcomes of transactions which
-// zero_loss protects. A failover keeps such a transaction only if the journal has its commit. So a transaction's offsets must not be copied
-// before the journal has the commit, and must not be missing afterwards.
+// TxnJournal gives the sync of group offsets access to the zero-loss journal, which stores the outcomes of the transactions that zero_loss
+// protects. A failover keeps such a transaction only if the journal has its commit. So a transaction's offsets may be copied only once the
+// journal has the commit, and a failover must then include them.
 type TxnJournal interface {
 	// Decides reports whether the journal currently decides which transactions a failover keeps.
 	Decides() bool
@@ -24,23 +24,23 @@ type TxnJournal interface {
 
 var errPending = errors.New("a transaction that moves its offsets has no outcome on the destination yet")
 
-// readDecided fetches groups' offsets from the source, but withholds offsets whose transaction has no outcome in the zero-loss journal yet
-// (Z14). The check is skipped while a planned switch is FENCED, because the source is then running and every marker will arrive. The
-// context reading limits only the requests to the source.
+// readDecided fetches groups' offsets from the source. It withholds an offset while the outcome of its transaction is missing from the
+// zero-loss journal, which decides what a failover keeps (Z14). The check is skipped while a planned switch is FENCED, because the source
+// is then running and every transaction marker will arrive. readCtx limits only the requests to the source.
 func (s *Sync) readDecided(
-	ctx, reading context.Context,
+	ctx, readCtx context.Context,
 	names []string,
 	x syncPass,
 	take func(string, []kmsg.OffsetFetchResponseGroupTopic, error),
 ) {
-	if s.outcomes == nil || x.fenced {
-		s.src.fetchOffsets(reading, names, take)
+	if s.journal == nil || x.fenced {
+		s.src.fetchOffsets(readCtx, names, take)
 		return
 	}
 	var read []string
 	responses := map[string][]kmsg.OffsetFetchResponseGroupTopic{}
-	s.src.fetchOffsets(reading, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
-		if err != nil || !s.outcomes.Decides() {
+	s.src.fetchOffsets(readCtx, names, func(name string, ts []kmsg.OffsetFetchResponseGroupTopic, err error) {
+		if err != nil || !s.journal.Decides() {
 			take(name, ts, err)
 		} else {
 			read = append(read, name)
@@ -50,7 +50,7 @@ func (s *Sync) readDecided(
 	if len(read) == 0 {
 		return
 	}
-	pending, err := s.outcomes.PendingGroups(ctx, read)
+	pending, err := s.journal.PendingGroups(ctx, read)
 	for _, name := range read {
 		if pending[name] {
 			take(name, nil, errPending)
@@ -61,15 +61,16 @@ func (s *Sync) readDecided(
 }
 
 // UseJournal makes the Sync consult the zero-loss journal. It must be called before Run.
-func (s *Sync) UseJournal(o TxnJournal) { s.outcomes = o }
+func (s *Sync) UseJournal(o TxnJournal) { s.journal = o }
 
-// applyJournalOffsets raises the groups' offsets of partitions that are being failed over to the offsets of the last transactions in the
-// zero-loss journal. These offsets need not wait at the commit barrier, because the failover itself appends the transactions' records.
+// applyJournalOffsets raises group offsets in the partitions that are being failed over. The new values come from the last transactions
+// whose commits zero_loss has stored in its journal. These offsets need not wait for the transactions' records to be mirrored, because the
+// failover itself appends those records.
 func (s *Sync) applyJournalOffsets(parts partSet) {
-	if s.outcomes == nil {
+	if s.journal == nil {
 		return
 	}
-	for _, o := range s.outcomes.Committed() {
+	for _, o := range s.journal.Committed() {
 		p := s.find(o.Topic, o.Partition)
 		switch {
 		case !parts[p]:

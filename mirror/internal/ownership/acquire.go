@@ -72,8 +72,8 @@ func (t *Acquirer) Begin(ctx context.Context, n int32) {
 	})
 }
 
-// Cancel cancels the attempts for which gone returns true, and waits for them to end. A delayed attempt would fence the ledger partition's
-// next owner.
+// Cancel cancels the attempts to acquire the ledger partitions for which gone returns true, and waits for the attempts to end. Otherwise a
+// delayed attempt would fence the instance that gets the ledger partition next.
 func (t *Acquirer) Cancel(gone func(n int32) bool) {
 	t.mu.Lock()
 	var all []*acquisition

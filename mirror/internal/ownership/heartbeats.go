@@ -11,7 +11,7 @@ import (
 )
 
 // runHeartbeats sends heartbeats in addition to those of the Kafka client, because the client doesn't report when a successful heartbeat
-// was sent. It also signals the loss of ownership when the deadline passes.
+// was sent. If no heartbeat succeeds before [GroupMember.Deadline], it signals that the instance has lost its ledger partitions.
 func (w *GroupMember) runHeartbeats(ctx context.Context, cl *kgo.Client) {
 	every := w.o.SessionTimeout / 4
 	for {
@@ -43,7 +43,7 @@ func (w *GroupMember) heartbeat(ctx context.Context, cl *kgo.Client) {
 	if member == "" || generation < 0 {
 		return
 	}
-	// The timeout is short, so that a hanging request doesn't delay the check of the deadline for long.
+	// The timeout is short, so that a hanging request doesn't long delay the check whether the membership has expired.
 	ctx, cancel := context.WithTimeout(ctx, w.o.SessionTimeout/4)
 	defer cancel()
 	req := kmsg.NewPtrHeartbeatRequest()
@@ -53,7 +53,7 @@ func (w *GroupMember) heartbeat(ctx context.Context, cl *kgo.Client) {
 	if w.o.InstanceID != "" {
 		req.InstanceID = kmsg.StringPtr(w.o.InstanceID)
 	}
-	// The coordinator renews the session no earlier than this.
+	// The time is taken before the request, because the coordinator renews the session no earlier than that.
 	sent := time.Now()
 	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {

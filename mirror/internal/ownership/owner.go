@@ -49,8 +49,8 @@ type MemberOptions struct {
 	// Topic returns the name of the ledger topic. If Topic is nil, the member looks the name up on the destination before each new
 	// membership, which costs a login.
 	Topic func() string
-	// Urgent is set only if clients must wait while no instance mirrors a partition (zeroloss_eviction.go). The function reports whether
-	// this instance can read the ledger, and so would see the entries of an instance that has taken over.
+	// Urgent is nil unless clients must wait while no instance mirrors a partition (zeroloss_eviction.go). The function reports whether
+	// this instance can read the ledger. If it can, it would notice that another instance has taken its partitions over.
 	Urgent func() (reads bool)
 
 	group string // for tests
@@ -72,8 +72,8 @@ type GroupMember struct {
 	revoking       map[int32]bool
 	confirmed      time.Time // when the last successful heartbeat was sent
 	firstConfirmed time.Time // when this membership was first confirmed
-	replaced       int       // how many times in a row a recent membership was replaced by a join with the same instance id
-	owned          []int32   // the partitions as of the last change
+	replaced       int       // how many times in a row a new membership was replaced by another join with the same instance id
+	owned          []int32   // the owned ledger partitions when Changes last fired
 	changed        chan struct{}
 	fatal          error
 	fatalCh        chan struct{}
@@ -81,7 +81,7 @@ type GroupMember struct {
 
 	// The following fields are used by zeroloss_eviction.go.
 	awake         time.Time // when the process was last seen running
-	watched       bool      // whether another member reads this member's beats, and so could evict it
+	watched       bool      // whether another member watches this member's signs of life, and so could evict it
 	allowedMisses int
 	evictedAt     time.Time
 }
@@ -133,8 +133,8 @@ func (w *GroupMember) Healthy() bool {
 	return w.o.Guest || w.healthy()
 }
 
-// Deadline returns when ownership ends unless the group confirms this instance again. It is zero before the first
-// confirmation.
+// Deadline returns when the instance loses its ledger partitions, unless another heartbeat succeeds before then. It is zero before the
+// first successful heartbeat.
 func (w *GroupMember) Deadline() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -142,8 +142,8 @@ func (w *GroupMember) Deadline() time.Time {
 }
 
 // Fenced reports to the member that Kafka has fenced a write to ledger partition n. The partition counts as owned again only after a later
-// heartbeat has succeeded. In that case, the fencing was caused by a former owner's last attempt to acquire the partition, or by a
-// transaction that had timed out.
+// heartbeat has succeeded. Such a heartbeat shows that the partition was not reassigned. The fencing then came from a transaction timeout,
+// or from a former writer's last attempt to acquire the partition.
 func (w *GroupMember) Fenced(n int32) {
 	w.mu.Lock()
 	w.fenced[n] = time.Now()
@@ -159,8 +159,8 @@ func (w *GroupMember) deadline() time.Time {
 	return w.confirmed.Add(w.o.SessionTimeout * 4 / 5)
 }
 
-// healthy reports whether the last confirmation is recent enough. It checks both clocks, because the monotonic clock stands still while the
-// machine is suspended, and the wall clock may be set back.
+// healthy reports whether the last successful heartbeat is recent enough. It checks both the monotonic clock and the wall clock. The
+// monotonic clock stands still while the machine is suspended, and the wall clock may be set back.
 func (w *GroupMember) healthy() bool {
 	now := time.Now()
 	end := w.deadline()
@@ -420,7 +420,8 @@ func (w *GroupMember) handleGroupError(err error) {
 	}
 }
 
-// maxReplaced is how many times in a row a membership younger than the session timeout may be replaced, before the instance gives up.
+// maxReplaced limits how many times in a row the instance joins again after FENCED_INSTANCE_ID. It joins again only if its membership was
+// younger than the session timeout.
 const maxReplaced = 2
 
 // handleFencedInstance handles FENCED_INSTANCE_ID, which means that a later join has used the same instance.id. That join may be this

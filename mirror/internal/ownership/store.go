@@ -96,8 +96,8 @@ func (o *Store) Fence(n int32) {
 	}
 }
 
-// Lost returns the ledger partitions that were fenced or are missing from owns, and whose mirrored partitions may still run on this
-// instance. These mirrored partitions must end before the next Acquire, because their state in memory is stale.
+// Lost returns the ledger partitions that were fenced, or are missing from owns. The partitions that this instance mirrors for them may
+// still be running. That mirroring must end before the next Acquire, because its state in memory is stale.
 func (o *Store) Lost(owns []int32) map[int32]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -121,7 +121,7 @@ func (o *Store) Forget(lps map[int32]bool) {
 	}
 }
 
-// MarkEnded declares that no mirrored partition of these ledger partitions runs on this instance any more.
+// MarkEnded declares that this instance no longer mirrors any partition that belongs to these ledger partitions.
 func (o *Store) MarkEnded(lps map[int32]bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -180,16 +180,20 @@ func (o *Store) HasOlderInstance() bool {
 	return !ledger.AllSupportMoves(o.view.Instances(), time.Now())
 }
 
-// Clients returns which cluster a mirror's clients use.
-func (o *Store) Clients(mirror string) ledger.ClientLocation { return o.view.ClientLocation(mirror) }
+// ClientLocation returns which cluster a mirror's clients use.
+func (o *Store) ClientLocation(mirror string) ledger.ClientLocation {
+	return o.view.ClientLocation(mirror)
+}
 
 // Put writes a partition's state to the ledger. If an earlier write has failed, Put first acquires the ledger partition anew, which reveals
 // whether that write has landed. If that write has landed, Put returns [ledger.ErrConflict], and the caller must redo its change on the
 // newest state.
-func (o *Store) Put(ctx context.Context, r *ledger.PartitionState) error { return o.PutNoted(ctx, r) }
+func (o *Store) Put(ctx context.Context, r *ledger.PartitionState) error {
+	return o.PutWithNotes(ctx, r)
+}
 
-// PutNoted is like Put, but also stores ledger notes with the partition's state, as [ledger.Writer.PutWithNotes] does.
-func (o *Store) PutNoted(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
+// PutWithNotes is like Put, but also stores further ledger entries (notes) together with the partition's state.
+func (o *Store) PutWithNotes(ctx context.Context, r *ledger.PartitionState, notes ...*ledger.Note) error {
 	n := ledger.PartitionOf(r.Topic, r.Partition)
 	return o.write(ctx, n, func() error { return o.writer.PutWithNotes(ctx, r, notes...) })
 }
@@ -219,7 +223,7 @@ func (o *Store) PutAll(ctx context.Context, rs []*ledger.PartitionState) []error
 	return errs
 }
 
-// Checkpoint writes checkpoints, in parallel for each ledger partition that is still owned.
+// Checkpoint writes mirroring positions (checkpoints) to the ledger, in parallel for each ledger partition that is still owned.
 func (o *Store) Checkpoint(ctx context.Context, cps []ledger.Checkpoint) error {
 	by := map[int32][]ledger.Checkpoint{}
 	for _, cp := range cps {

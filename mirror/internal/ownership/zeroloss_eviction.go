@@ -30,16 +30,16 @@ import (
 
 const (
 	beatInterval = 250 * time.Millisecond
-	// lateAfter is how long a member waits for a response before it checks whether the coordinator has changed. It is shorter than the time
-	// after which other members would evict this member.
+	// lateAfter is how long a member waits for the coordinator's response before it checks whether the coordinator has changed. The wait
+	// ends before other members would evict this member.
 	lateAfter = time.Second
-	// beatTimeout limits a request while the coordinator stays the same. It is long because a timeout closes the connection, and other
-	// members would count missed beats during the new login.
+	// beatTimeout limits a request while the coordinator stays the same. It is long, because a timeout closes the connection. During the
+	// new login, this member could send no signs of life (beats), and might be evicted.
 	beatTimeout = 5 * time.Second
-	// minAllowedMisses is how many beats a member may normally miss before it is evicted.
+	// minAllowedMisses is how many signs of life (beats) a member may normally miss before it is evicted from the group.
 	minAllowedMisses = 6
-	// Each time that a member is evicted although it is alive, its allowed misses double, so that a busy machine doesn't cause endless
-	// evictions. The number rises up to maxAllowedMisses, and is reset after resetMissesAfter without an eviction.
+	// Each time that a live member is evicted, the number of signs of life (beats) that it may miss doubles. So a busy machine doesn't
+	// cause endless evictions. The number rises up to maxAllowedMisses, and is reset after resetMissesAfter without an eviction.
 	maxAllowedMisses = 8 * minAllowedMisses
 	resetMissesAfter = 10 * time.Minute
 )
@@ -47,9 +47,9 @@ const (
 // beat is the sign of life that an instance sends several times a second, so that other instances notice its death before its group session
 // expires. It is sent as the metadata of an offset commit without an offset, for the member's lowest ledger partition.
 type beat struct {
-	Member   string `json:"member"`
-	N        int64  `json:"n"`
-	Patience int    `json:"patience"`
+	Member        string `json:"member"`
+	N             int64  `json:"n"`
+	AllowedMisses int    `json:"patience"`
 }
 
 // peerTable tracks the signs of life (beats) of the other instances in the consumer group, by member id. It is used to find dead instances
@@ -64,8 +64,8 @@ type peerState struct {
 	evicted bool // a LeaveGroup request for the member has been sent
 }
 
-// countMisses processes the beats that were read after a successful beat of the member self. It returns the other members that have missed
-// too many beats.
+// countMisses updates the table with the members' signs of life (beats). The beats must have been read after a successful beat of this
+// member, whose id is self. countMisses returns the other members that have missed too many beats.
 func (all peerTable) countMisses(self string, beats []beat) (silent []string) {
 	newest := map[string]beat{}
 	for _, b := range beats {
@@ -81,7 +81,7 @@ func (all peerTable) countMisses(self string, beats []beat) (silent []string) {
 			continue // The member has sent a new beat.
 		}
 		s.missed++
-		if !s.evicted && s.missed >= max(s.Patience, minAllowedMisses) {
+		if !s.evicted && s.missed >= max(s.AllowedMisses, minAllowedMisses) {
 			// The member has missed as many beats as it may, and has not been evicted yet.
 			silent = append(silent, member)
 		}
@@ -89,15 +89,15 @@ func (all peerTable) countMisses(self string, beats []beat) (silent []string) {
 	return silent
 }
 
-// grantGrace gives the other members extra time to find the coordinator again. It is called after this member's own beat has failed or was
-// delayed.
+// grantGrace gives the other members extra time to find the coordinator again. It is called after this member's own sign of life (beat) has
+// failed or was delayed.
 func (all peerTable) grantGrace() {
 	for _, s := range all {
 		s.missed = -minAllowedMisses
 	}
 }
 
-// currentAllowedMisses returns how many beats this member may miss. The caller must hold w.mu.
+// currentAllowedMisses returns how many signs of life (beats) this member may miss before it is evicted. The caller must hold w.mu.
 func (w *GroupMember) currentAllowedMisses() int {
 	if time.Since(w.evictedAt) > resetMissesAfter {
 		w.allowedMisses = minAllowedMisses
@@ -105,7 +105,7 @@ func (w *GroupMember) currentAllowedMisses() int {
 	return w.allowedMisses
 }
 
-// runBeats sends beats for the group member cl, until ctx ends.
+// runBeats sends signs of life (beats) for the group member cl, until ctx ends.
 func (w *GroupMember) runBeats(ctx context.Context, cl *kgo.Client, topic string) {
 	var beating sync.WaitGroup
 	defer beating.Wait()
@@ -141,7 +141,8 @@ func (w *GroupMember) sendBeats(ctx context.Context, due <-chan struct{}, member
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetCommit), 8)
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetFetch), 7)
 	versions.SetMaxKeyVersion(int16(kmsg.FindCoordinator), 3)
-	// Beats use separate clients, because a commit that waits for replicas must not block the connection of the heartbeats.
+	// The signs of life (beats) are offset commits, and use separate clients. Otherwise a commit that waits for replicas would block the
+	// connection of the heartbeats.
 	var clients [2]*kgo.Client
 	for i := range clients {
 		opts := append(slices.Clone(w.o.Client), kgo.ClientID(clientid.Owner), kgo.MaxVersions(versions), kgo.RequestRetries(0))
@@ -218,7 +219,7 @@ func (w *GroupMember) evict(ctx context.Context, b *beatClient, others peerTable
 // instances' beats.
 type beatClient struct {
 	cl           *kgo.Client
-	lookupClient *kgo.Client // for FindCoordinator requests, which must not queue behind a delayed beat
+	lookupClient *kgo.Client // lookupClient sends FindCoordinator requests, which must not queue behind a delayed offset commit.
 	group, topic string
 	coordinator  *kgo.Broker // nil if the coordinator must be looked up
 	node         int32       // the coordinator's broker id
@@ -246,7 +247,7 @@ func (b *beatClient) whileCoordinator(ctx context.Context) (context.Context, con
 	}
 }
 
-// exchange commits this member's beat, and then fetches the beats of all members.
+// exchange commits this member's sign of life (beat), and then fetches the beats of all members.
 func (b *beatClient) exchange(ctx context.Context, own beat, generation, partition int32) ([]beat, error) {
 	if b.coordinator == nil {
 		if err := b.connect(ctx); err != nil {
@@ -341,6 +342,6 @@ func (w *GroupMember) urgentOptions() []kgo.Opt {
 	}
 }
 
-// graceSessions is for how many session timeouts a member with Urgent set keeps its partitions without reaching the coordinator. Kafka
-// needs nearly one session timeout to replace a dead broker.
+// graceSessions is the number of session timeouts for which a member keeps its partitions without reaching the coordinator, if
+// [MemberOptions.Urgent] returns true. Kafka needs nearly one session timeout to replace a dead broker.
 const graceSessions = 2

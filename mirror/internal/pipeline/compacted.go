@@ -10,7 +10,7 @@ import (
 
 // A compacted partition is sometimes rebuilt: its records are written a second time, so that Kafka's log cleaner keeps no hidden record in
 // place of a visible one (H1). The partition's ledger entry then describes a second log. The pipeline writes to the second log as usual.
-// Clients keep seeing the old log until the partition's goroutine replaces the old log with the new one.
+// Clients keep seeing the old log until the partition's goroutine replaces the old log with the second log.
 
 // compactionState is the part of a partition's mirroring state that only compacted topics need. It tracks whether tombstones may have been
 // missed, whether another writer's records await inspection, and the progress of rewriting the log.
@@ -21,16 +21,17 @@ type compactionState struct {
 	// uninspected is a range that another writer has filled. No batch is sent until the partition's goroutine has inspected the range.
 	uninspected *ForeignRange
 
-	visibleTail  ledger.Tail // the end of the log that clients see during a rebuild
-	comparedAt   time.Time   // when the log that clients see was last compared with the source
-	replacingLog bool        // replacingLog is set while the rebuilt log replaces the old log. No batch is sent meanwhile.
+	// visibleTail is the end of the old log, which clients see while the partition is rebuilt in a second log.
+	visibleTail  ledger.Tail
+	comparedAt   time.Time // when the log that clients see was last compared with the source
+	replacingLog bool      // replacingLog is set while the rebuilt log replaces the old log. No batch is sent meanwhile.
 }
 
-// ReportForeignRange reports that the leader dst has records at the broker's offsets [from, to), after the last mirrored batch. If the
-// partition is compacted, the partition's goroutine is woken to inspect the range.
+// ReportForeignRange reports that dst, the destination's leader, has records at the broker's offsets [from, to), after the last mirrored
+// batch. If the partition is compacted, the partition's goroutine is woken to inspect the range.
 //
-// If the pipeline has written since its log ended at from, the range may contain the pipeline's own batches. The range is then ignored,
-// because the response to that write also reveals another writer's records.
+// The range is ignored if the pipeline has written since the range was found, because the range may then contain the pipeline's own
+// batches. The response to that write reveals another writer's records anyway.
 func (p *Pipeline) ReportForeignRange(dst conns.Leader, from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -54,8 +55,8 @@ func (p *Pipeline) ReportForeignRange(dst conns.Leader, from, to int64) {
 // rebuilding reports whether a second copy of the compacted partition is being written. mu is held.
 func (p *Pipeline) rebuilding() bool { return p.rec != nil && p.rec.Shadow != nil }
 
-// visibleTailKnown reports whether the pipeline has been given the end of the log that clients see during a rebuild. An end from before
-// that log's last truncation doesn't count. mu is held.
+// visibleTailKnown reports whether the pipeline has the end offset of the old log, which clients see while a compacted partition is
+// rebuilt. An end offset from before the old log's last truncation doesn't count. mu is held.
 func (p *Pipeline) visibleTailKnown() bool {
 	o := p.rec.Log.Open()
 	return p.visibleTail.Known && p.visibleTail.Gen == o.Gen && p.visibleTail.Position == o.VStart
@@ -69,8 +70,8 @@ func (p *Pipeline) replaceDue() bool {
 	if !p.rec.Shadow.Due(p.tail.Position, p.stats.SourceEnd) {
 		return false // The rebuilt copy has reached neither its Target, the offset at which it is complete, nor the source's end.
 	}
-	// A rebuilt copy that ends below its Target replaces the old log only if the source has lost records. The source is checked for such a
-	// loss at most once a second.
+	// Target is the offset at which the rebuilt copy is complete. A copy that ends below Target replaces the old log only if the source has
+	// lost records. The source is checked for such a loss at most once a second.
 	return p.tail.Position >= p.rec.Shadow.Target || time.Since(p.comparedAt) >= time.Second
 }
 

@@ -26,11 +26,14 @@ type fetchProgress struct {
 	fetchesRanges bool // fetchesRanges is set while a rangeReader fetches the partition in place of its fetcher.
 	// smallResponse is set only while a small Fetch response is being handled, or while lingering batches are being queued.
 	smallResponse *smallResponse
-	// sourceIsQuick says that the last response was small and came from a near broker. The next fetch then takes no longer than a write.
+	// sourceIsQuick says that the last Fetch response was small and came from a nearby broker. The next fetch then takes no longer than a
+	// write.
 	sourceIsQuick bool
-	// awaitedBy is the fetcher that has a backlog and is waiting for a response with this partition. The field needs no lock.
+	// awaitedBy is the fetcher whose Fetch request for this partition is in flight. It is set only if that fetcher has a backlog, and needs
+	// no lock.
 	awaitedBy atomic.Pointer[fetcher]
-	// drain says that the source may lack the end of the copy. The next fetch waits until no batch is queued or in flight.
+	// drain makes the next fetch wait until no batch is queued or in flight. It is set when the source may have lost the last mirrored
+	// records.
 	drain bool
 	// checkedEpoch is the source's leader epoch under which the end of the copy was last checked. It is used only below Fetch v12.
 	checkedEpoch   int32
@@ -102,7 +105,8 @@ func (p *Pipeline) applyFetchResponse(token uint64, spec fetchSpec, a *kmsg.Fetc
 	}
 	if p.tail.Position >= p.stats.SourceEnd && a.DivergingEpoch.EndOffset < 0 {
 		p.warnIfSlowCopy()
-		// The request's time is used, because a checkpoint in the ledger guarantees this time, and the response may be old.
+		// The copy is known to be complete only as of the request's time, because the response may be old. This time is later stored in the
+		// ledger, where others rely on it.
 		p.caughtUpAt = spec.requestedAt
 		if p.replaceDue() {
 			p.wake()
@@ -128,12 +132,15 @@ func (p *Pipeline) applyFetchResponse(token uint64, spec fetchSpec, a *kmsg.Fetc
 		return false
 	}
 
-	if p.maxVisible < 0 && a.HighWatermark >= spec.offset { // a lower high watermark comes from a new leader that has not caught up
-		p.raiseMaxVisible(p.stats.SourceEnd) // No former owner of the partition can have shown records above the source's end.
+	if p.maxVisible < 0 && a.HighWatermark >= spec.offset {
+		// A high watermark below the fetch offset comes from a new leader that has not caught up.
+		// No instance that mirrored the partition earlier can have shown clients records above the source's end.
+		p.raiseMaxVisible(p.stats.SourceEnd)
 	}
 	p.trackStall(a.LastStableOffset, a.HighWatermark)
 	if p.stats.Verified != spec.current || spec.buffered {
-		// Both cases matter to the copying of groups' offsets, even if no batch is written.
+		// The source's leader epoch has changed, or the transaction buffer is in use. The copying of groups' offsets depends on both, so a
+		// change is counted even if no batch is written.
 		p.ws.changes.Add(1)
 	}
 	p.stats.Verified = spec.current
@@ -203,9 +210,10 @@ func (p *Pipeline) queueRecords(
 	if failed == nil {
 		failed = p.endGathering()
 	}
-	p.walk.HoleBase = p.gathered.HoleBase // merged batches may end at a lower offset than chunks.Walk has counted
+	// Merged batches may end at a lower offset than chunks.Walk has counted for the separate batches.
+	p.walk.HoleBase = p.gathered.HoleBase
 	if failed != nil {
-		// The cursor has already passed the batches after the failed batch, so the partition must fail.
+		// The cursor (p.walk) has already moved beyond the failed batch and the following batches, so the partition must fail.
 		p.failUnqueueable(stop.Base, failed)
 		return chunks.WalkEnd{}
 	}
@@ -221,7 +229,8 @@ func (p *Pipeline) handleWalkStop(stop chunks.WalkEnd) (stale bool) {
 		stale = true
 		p.backOff()
 	case stop.Kind == chunks.EndOverlap:
-		// A batch overlaps the end of the log and can only be appended whole. So the log is truncated to the batch's base offset (F8).
+		// A batch of the source overlaps the end of the copy, and can only be appended whole. So the copy is truncated to the batch's base
+		// offset (F8).
 		p.drainThen(func() {
 			p.haltForRecovery(HaltReason{Why: "rebase", Force: true, Truncate: true, TruncateAt: stop.Base})
 		})
@@ -239,13 +248,13 @@ func (p *Pipeline) handleWalkStop(stop chunks.WalkEnd) (stale bool) {
 	return stale
 }
 
-// raiseMaxVisible raises the offset up to which clients may have read records. A batch is visible as soon as the destination has it, even
-// if the Produce response is lost and recovery then hides the batch. Its records are then mirrored again, and a consumer that is already
-// past them must wait (H12).
+// raiseMaxVisible raises maxVisible, the offset up to which clients may have read records. A batch is visible as soon as the destination
+// has it, even if the Produce response is lost and recovery then hides the batch. Its records are then mirrored again, and a consumer that
+// is already past them must wait (H12).
 //
-// The offset must not be higher than necessary. OffsetForLeaderEpoch reports this offset as the end of the newest leader epoch in the
-// ledger. After an unclean election, a consumer whose position is higher continues at this offset. If the offset were the source's end,
-// that consumer would skip the records of an epoch that is fetched but not yet in the ledger. mu is held.
+// The offset must not be higher than necessary. OffsetForLeaderEpoch reports maxVisible as the end of the newest leader epoch in the
+// ledger. After an unclean election, a consumer with a higher position continues at maxVisible. The source may already have a newer epoch
+// that is not yet in the ledger. If maxVisible were the source's end, the consumer would skip that epoch's records. mu is held.
 func (p *Pipeline) raiseMaxVisible(end int64) {
 	if end > p.maxVisible {
 		p.maxVisible = end
@@ -281,8 +290,9 @@ func (p *Pipeline) handleBadData(err error) {
 // logStartInterval bounds how often a moving log start offset of the source is written to the ledger.
 const logStartInterval = time.Second
 
-// handleMissingOffset handles a response which says that the source doesn't have the fetch offset. If the fetch offset was the end of the
-// transaction buffer, the buffer is dropped, and the next fetch tries the end of the copy. Otherwise the check a is requested. mu is held.
+// handleMissingOffset handles a response which says that the source doesn't have the fetch offset. If the partition has a transaction
+// buffer, the buffer is dropped, and the next fetch begins at the end of the copy. Otherwise the partition's goroutine is asked to check
+// the end of the copy against the source. mu is held.
 func (p *Pipeline) handleMissingOffset(a *EndCheck) {
 	if p.txns.buffer != nil {
 		p.setTxnBuffer(nil)

@@ -56,7 +56,7 @@ func (f *fetcher) run(ctx context.Context) {
 			conn.Close()
 		}
 	}()
-	var iso badPartitionSearch
+	var search badPartitionSearch
 	var fresh joinWait
 	var levels levelTurns
 	var dist brokerDistance
@@ -82,7 +82,7 @@ func (f *fetcher) run(ctx context.Context) {
 		f.takeOffers()
 		f.releaseActivated()
 		idleParts := f.session.NumIdle()
-		parts, kind, wait, again := f.collect(turn, conn, &iso)
+		parts, kind, wait, again := f.collect(turn, conn, &search)
 		if len(parts)+idleParts == 0 {
 			f.setBehind(false)
 			backoff.SleepOrWake(ctx, again, f.wake)
@@ -108,7 +108,7 @@ func (f *fetcher) run(ctx context.Context) {
 		parts, wait = levels.pick(parts, wait)
 
 		sent := time.Now()
-		f.mayAddIdle = iso.inactive() && !f.transactional.Load()
+		f.mayAddIdle = search.inactive() && !f.transactional.Load()
 		f.markAwaited(parts, nil, f)
 		parts, last, err := f.fetch(ctx, conn, parts, kind, wait)
 		f.markAwaited(parts, f, nil)
@@ -118,19 +118,21 @@ func (f *fetcher) run(ctx context.Context) {
 		// A broker fills a response in the order of the request, so the partitions at the request's end could starve. The next request
 		// therefore begins after the last partition that got records (last, or -1).
 		//
-		// A request for only some partitions must not change that order. Such a request is for partitions that are suspected of breaking
-		// the connection (kind), for partitions that are read with READ_UNCOMMITTED while others wait (levels), or for partitions that lag
-		// under a rate limit (pace).
+		// A request for only some of the partitions must not change that order. There are three such requests:
+		//   - for partitions that are suspected of breaking the connection (kind);
+		//   - for partitions that are read with READ_UNCOMMITTED, while the others wait (levels);
+		//   - for partitions that lag under a rate limit (pace).
 		mayBeFull := kind == fetchAll && last >= 0
 		if mayBeFull && !levels.uncommitted && !f.pace.forBacklog() {
 			turn = parts[last].index + 1
 		}
 		if err != nil {
 			if idleParts == 0 {
-				// Otherwise an idle partition, which was not listed, may have caused the error. The next request lists the idle partitions.
-				f.findBadPartition(&iso, parts, kind, err)
+				// The search for the partition that caused the error needs a request that listed all partitions. If idle partitions were
+				// left unlisted, one of them may be the cause, and the next request lists them.
+				f.findBadPartition(&search, parts, kind, err)
 			}
-			if kind == fetchAlone { // the partition has its own back-off
+			if kind == fetchAlone { // A partition that is fetched alone has its own back-off.
 				f.handleConnError(ctx, err, 0, []*Pipeline{parts[0].p})
 				continue
 			}
@@ -140,11 +142,11 @@ func (f *fetcher) run(ctx context.Context) {
 		}
 
 		f.measure(parts, time.Since(sent), conn.RTT())
-		if v, _ := conn.Versions(int16(kmsg.Fetch)); dist.far && v.Max >= minRangeFetchVersion && iso.inactive() {
+		if v, _ := conn.Versions(int16(kmsg.Fetch)); dist.far && v.Max >= minRangeFetchVersion && search.inactive() {
 			// The partition with the largest backlog on a distant broker may continue over several connections (parallel_fetch.go).
 			f.maybeStartRangeReader(ctx, v.Max >= 12)
 		}
-		iso.handleSuccess(parts, kind)
+		search.handleSuccess(parts, kind)
 		f.offerToPartner(ctx, parts, time.Now())
 		try = 0
 		if err := f.updateDistance(ctx, conn, &dist); err != nil {
@@ -180,7 +182,7 @@ const (
 )
 
 // protectedWait caps the maximum wait of a Fetch for partitions that zero_loss protects. A partition that has just started or recovered
-// must wait that long for the request in flight to return.
+// can't be fetched until the request in flight returns, which may take this long.
 const protectedWait = 200 * time.Millisecond
 
 // maxEarlyResponses is how many empty responses in a row may arrive before the maximum wait is over. After more than that, the fetcher
@@ -190,7 +192,8 @@ const maxEarlyResponses = 3
 func (f *fetcher) dial(ctx context.Context) (*kconn.Conn, error) {
 	var c *kconn.Conn
 	if f.level == priority.Ordinary {
-		// Only ordinary fetchers can reuse a connection, because a proxy in between learns the priority when the connection is dialled.
+		// Only fetchers of the ordinary priority can take a spare connection from the pool. A proxy between the mirror and the source
+		// learns a connection's priority only when the connection is dialled.
 		c = f.ws.SourcePool.TakeSpare(f.addr)
 	}
 	if c == nil {
@@ -217,12 +220,12 @@ func (f *fetcher) connect(ctx context.Context) (*kconn.Conn, error) {
 }
 
 // findBadPartition uses a failed request to narrow down which partition makes requests fail.
-func (f *fetcher) findBadPartition(iso *badPartitionSearch, list []fetchPart, kind fetchKind, err error) {
+func (f *fetcher) findBadPartition(search *badPartitionSearch, list []fetchPart, kind fetchKind, err error) {
 	if errors.Is(err, kconn.ErrNotSent) || errors.Is(err, context.Canceled) {
 		return // no partition can have caused these errors
 	}
 	large := errors.Is(err, kconn.ErrFrameTooLarge)
-	if p := iso.handleFailure(list, kind, large); p != nil {
+	if p := search.handleFailure(list, kind, large); p != nil {
 		p.slog.Warn("fetching the partition breaks the connection to the source broker: it is asked alone from now on",
 			"conn", f.addr, "err", err)
 	}
@@ -279,8 +282,8 @@ type fetchSpec struct {
 	uncommitted bool
 	first       bool // the copy has no leader epoch yet, and the source has never responded
 	lags        bool // the source is known to have records at offset
-	urgent      bool // the request must be READ_UNCOMMITTED
-	rank        rateClass
+	urgent      bool // the request has to be READ_UNCOMMITTED
+	class       rateClass
 
 	requestedAt time.Time // the request is sent at this time or later
 }
@@ -296,13 +299,13 @@ type joinWait struct {
 	most time.Duration
 }
 
-// waitPerIdle is the Fetch wait that each idle partition adds while partitions are being added. It is a few times the time that the source
-// spends on an idle partition in each request. A large mirror adds partitions for a minute, and shorter waits would keep the broker, and
-// any proxy in front of it, busy all that time.
+// waitPerIdle is the time that each idle partition adds to a Fetch request's maximum wait, while a fetcher is being given new partitions.
+// It is a few times what the source spends on an idle partition in each request. A large mirror adds partitions for a minute. Shorter waits
+// would keep the broker, and any proxy in front of it, busy all that time.
 const waitPerIdle = 100 * time.Microsecond
 
-// wait returns the maximum wait for a Fetch of n partitions. The time is short after a partition has been added, and doubles with each
-// Fetch up to the given wait. idle is the number of idle partitions in all fetch sessions with the broker.
+// wait returns the maximum wait for a Fetch of n partitions. The result is short after a partition has been added, and doubles with each
+// Fetch, up to the parameter wait. idle is the number of idle partitions in all fetch sessions with the broker.
 func (c *joinWait) wait(n, idle int, wait time.Duration) time.Duration {
 	c.most *= 2
 	if n > c.n {
@@ -315,30 +318,31 @@ func (c *joinWait) wait(n, idle int, wait time.Duration) time.Duration {
 
 // collect returns the partitions for the next request, except the idle ones. turn selects the first partition, because brokers fill a
 // response in the order of the request. If the list is empty, again says how soon to call collect again.
-func (f *fetcher) collect(turn int, conn *kconn.Conn, iso *badPartitionSearch) (list []fetchPart, kind fetchKind, wait, again time.Duration) {
-	ps := f.awakeParts()
+func (f *fetcher) collect(turn int, conn *kconn.Conn, search *badPartitionSearch) (list []fetchPart, kind fetchKind, wait, again time.Duration) {
+	ps := f.activeParts()
 	all := f.partitions()
 	r, _ := conn.Versions(int16(kmsg.Fetch))
 	now := time.Now()
 	limit := func(ps []*Pipeline) int { return 2 * int(f.partitionBytes(conn, len(ps))) }
-	iso.prune(all)
-	for ; len(iso.groups) > 0; iso.groups = iso.groups[1:] {
-		list, _, _ = f.appendReady(nil, iso.groups[0], 0, r.Max >= 12, limit(iso.groups[0]), now)
+	search.prune(all)
+	for ; len(search.groups) > 0; search.groups = search.groups[1:] {
+		list, _, _ = f.appendReady(nil, search.groups[0], 0, r.Max >= 12, limit(search.groups[0]), now)
 		if len(list) > 0 {
 			return list, fetchGroup, busyWait, 0
 		}
 	}
-	if len(iso.alone) == 0 {
+	if len(search.alone) == 0 {
 		clear(f.list) // the reused slice must not keep removed partitions in memory
 		f.list, wait, again = f.appendReady(f.list[:0], ps, turn, r.Max >= 12, limit(all), now)
 		return f.list, fetchAll, wait, again
 	}
-	list, wait, again = f.appendReady(nil, slices.DeleteFunc(slices.Clone(ps), iso.excludes), turn, r.Max >= 12, limit(all), now)
-	iso.commonNext = !iso.commonNext
-	if iso.commonNext && len(list) > 0 {
-		return list, fetchAll, wait, again // common and isolated requests alternate, so that neither starves
+	list, wait, again = f.appendReady(nil, slices.DeleteFunc(slices.Clone(ps), search.excludes), turn, r.Max >= 12, limit(all), now)
+	search.commonNext = !search.commonNext
+	if search.commonNext && len(list) > 0 {
+		// Requests for the unsuspected partitions alternate with requests for a single suspect, so that neither kind starves.
+		return list, fetchAll, wait, again
 	}
-	for p, l := range iso.alone {
+	for p, l := range search.alone {
 		if left := l.next.Sub(now); left > 0 {
 			again = min(again, left)
 		} else if one, _, _ := f.appendReady(nil, []*Pipeline{p}, 0, r.Max >= 12, limit(all), now); len(one) > 0 {
@@ -364,14 +368,14 @@ func (f *fetcher) appendReady(
 		p := ps[at]
 		spec, token, st := p.fetchSpec(f.broker, truncates, limit, now)
 		if st == fetchReady && f.awaitedByOther(p) {
-			st = fetchWaits
+			st = fetchDelayed
 		}
 		switch st {
 		case fetchReady:
 			list = append(list, fetchPart{p: p, index: at, token: token, spec: spec})
 		case fetchFull:
 			wait = min(wait, busyWait)
-		case fetchWaits:
+		case fetchDelayed:
 			wait = min(wait, 2*fault.PauseMin)
 			again = min(again, fault.PauseMin)
 		}
@@ -382,10 +386,10 @@ func (f *fetcher) appendReady(
 // maxBytes returns the size limit of one Fetch response. The response must fit into a frame. Also, all connections to a broker share
 // farBytes, because a single unwritten batch keeps its whole response in memory.
 func (f *fetcher) maxBytes() int32 {
-	return min(f.ws.mostBytes(), farBytes/max(f.lanes.Load(), 1))
+	return min(f.ws.maxFetchBytes(), farBytes/max(f.lanes.Load(), 1))
 }
 
-func (ws *Workers) mostBytes() int32 {
+func (ws *Workers) maxFetchBytes() int32 {
 	most := ws.Tuning.FetchMaxBytes
 	if limit := ws.Source.MaxFrame; limit > 0 {
 		most = min(most, limit-limit/8)
@@ -394,14 +398,14 @@ func (ws *Workers) mostBytes() int32 {
 }
 
 // farBytes limits the bytes in flight over all connections to a source broker. farResponseBytes is one connection's share when farLanes
-// connections are in use. The share is just below a buffer size, so that no memory is wasted.
+// connections are in use. That share is just below one of the buffer pool's sizes, so that no memory is wasted.
 const (
 	farBytes         = farLanes * farResponseBytes
 	farResponseBytes = 4<<20 - 64<<10
 )
 
-// FarAway is the round-trip time above which fetches get larger as the round trip gets longer. They must, because a partition gets only one
-// response in each round trip.
+// FarAway is the round-trip time above which a source broker counts as distant. Fetches from such a broker grow with the round-trip time,
+// because a partition gets only one response in each round trip.
 const FarAway = 5 * time.Millisecond
 
 // partitionBytes returns the size limit for each of n partitions in a request.
@@ -424,36 +428,37 @@ func scalePartitionBytes(own, all int32, n int, rtt time.Duration) int32 {
 type fetchState uint8
 
 const (
-	fetchNot   fetchState = iota // not until the pipeline's state changes
-	fetchReady                   // can be fetched now
-	fetchFull                    // can be fetched when the queue has drained
-	fetchWaits                   // can be fetched when the back-off is over, or the rangeReader has ended
+	fetchBlocked fetchState = iota // can't be fetched until the pipeline's state changes
+	fetchReady                     // can be fetched now
+	fetchFull                      // can be fetched when the queue has drained
+	fetchDelayed                   // can be fetched when the back-off is over, or the rangeReader has ended
 )
 
-// fetchSpec returns the parameters of the partition's next Fetch, the pipeline's token, and whether the partition can be fetched now.
+// fetchSpec returns the parameters of the partition's next Fetch, and whether the partition can be fetched now. It also returns the
+// pipeline's token, by which an outdated response is recognised later.
 func (p *Pipeline) fetchSpec(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.fetchesRanges {
-		return fetchSpec{}, 0, fetchWaits
+		return fetchSpec{}, 0, fetchDelayed
 	}
 	return p.nextFetch(broker, truncates, limit, now)
 }
 
-// nextFetch implements fetchSpec, and also serves a rangeReader. The queue of unwritten batches is full from limit bytes on, but nextFetch
-// returns the fetch offset even then. truncates says that the source has Fetch v12, which reports diverged logs. mu is held.
+// nextFetch implements fetchSpec, and is also called by a rangeReader. The write queue counts as full when it has limit bytes, but
+// nextFetch returns the fetch offset even then. truncates says that the source supports Fetch v12, which reports diverged logs. mu is held.
 func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.Time) (fetchSpec, uint64, fetchState) {
 	p.refillAt = 0
 	switch {
 	case !p.running || p.src.Broker != broker:
-		return fetchSpec{}, 0, fetchNot // The pipeline is halted, or another broker leads the partition.
+		return fetchSpec{}, 0, fetchBlocked // The pipeline is halted, or another broker leads the partition.
 	case p.todo.endCheck != nil || p.todo.err != nil:
-		return fetchSpec{}, 0, fetchNot // The copy may have to be truncated to match the source, or the partition is about to fail.
+		return fetchSpec{}, 0, fetchBlocked // The copy may have to be truncated to match the source, or the partition is about to fail.
 	case p.rebuilding() && !p.visibleTailKnown():
 		// A compacted partition is to be rebuilt, but the end of the old log, which clients see meanwhile, is not known yet.
-		return fetchSpec{}, 0, fetchNot
+		return fetchSpec{}, 0, fetchBlocked
 	case now.Before(p.fetchNotBefore):
-		return fetchSpec{}, 0, fetchWaits // The partition backs off, as after a failed fetch.
+		return fetchSpec{}, 0, fetchDelayed // The partition backs off, as after a failed fetch.
 	case p.drain && (len(p.queue) > 0 || p.inflight != nil):
 		// The source may lack the end of the copy. That is checked only when no batch is queued or in flight.
 		return fetchSpec{}, 0, fetchFull
@@ -468,8 +473,8 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		full = now.Sub(p.stats.LastFetch) < lagFetchInterval
 	}
 	if w := p.currentTxnBuffer(); w != nil {
-		// A transaction buffer that is full and can't use the spool accepts no records of open transactions. The partition is still
-		// fetched, to find out when the last stable offset moves.
+		// The fetch continues at the end of the transaction buffer. A buffer that is full and can't use the spool accepts no records of
+		// open transactions. The partition is still fetched, to find out when the last stable offset moves.
 		spec.offset = w.End()
 		spec.lastEpoch = w.Epoch()
 		spec.buffered = true
@@ -499,10 +504,10 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 		}
 		p.todo.endCheck = &EndCheck{Kind: NewLeader}
 		p.wake()
-		return fetchSpec{}, 0, fetchNot
+		return fetchSpec{}, 0, fetchBlocked
 	}
 
-	spec.rank = p.rateClass(spec.offset, now)
+	spec.class = p.rateClass(spec.offset, now)
 	spec.lags = spec.offset < p.stats.SourceEnd
 	return spec, p.token, fetchReady
 }
@@ -510,5 +515,5 @@ func (p *Pipeline) nextFetch(broker int32, truncates bool, limit int, now time.T
 // lagFetchInterval is how often a partition is fetched although it has enough small batches queued, so that its lag stays known.
 const lagFetchInterval = time.Second
 
-// maxQueue bounds a queue of many tiny batches.
+// maxQueue is the maximum number of entries in a partition's write queue. It matters when the batches are tiny.
 const maxQueue = 4096

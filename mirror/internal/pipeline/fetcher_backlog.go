@@ -13,13 +13,13 @@ import (
 
 const (
 	// A response occupies memory while it is in transit, and all other partitions of the fetcher wait for it. So a response from a distant
-	// broker is sized to take responseTrips round trips. A response also has a minimum size, because its last batch is incomplete and so is
-	// wasted.
+	// broker is sized to take responseTrips round trips. The broker cuts off a response's last batch, whose bytes are wasted. To keep that
+	// waste small, a response also has a minimum size.
 	responseTrips    = 8
 	leastBatches     = 15
 	minResponseBytes = 1<<20 - 16<<10
-	// With batches of largeBatch bytes or more, the incomplete last batch would waste too much. The size limit singleBatch is below the
-	// size of such a batch, so the broker returns one whole batch and nothing of the next.
+	// A broker cuts off the last batch of a response, which wastes too much if batches have largeBatch bytes or more. Such batches are
+	// fetched with the smaller size limit singleBatch, so the broker returns one whole batch and nothing of the next.
 	largeBatch  = 192 << 10
 	singleBatch = 128 << 10
 )
@@ -31,7 +31,7 @@ type backlogStats struct {
 	// behind says that the last response left records on the source. link.behind counts the fetchers that have this field set.
 	behind      bool
 	skipped     bool          // the last response had no room for a partition that lags
-	bestPerTrip int           // the most bytes in a round trip during this backlog
+	bestPerTrip int           // the most bytes received in one round trip since the backlog began
 	capped      bool          // responses take several round trips, and TCP's slow start is over
 	memoryWait  time.Duration // how long the last response waited for memory
 	largest     largestBacklog
@@ -60,7 +60,7 @@ func (f *fetcher) trackLargestBacklog(q *fetchPart, a *fetchsession.PartitionRes
 	}
 	first, _, _ := protocol.NextBatch(a.RecordBatches) // the pipeline reports bad records
 	f.largest = largestBacklog{p: q.p, bytes: len(a.RecordBatches), batch: len(first)}
-	if plan := ranges.New(a.RecordBatches); plan != nil && plan.Bytes(a.LastStableOffset-end.next) >= aheadFrom && q.p.queueIsLow() {
+	if plan := ranges.New(a.RecordBatches); plan != nil && plan.Bytes(a.LastStableOffset-end.next) >= minRangeBacklog && q.p.queueIsLow() {
 		f.largest.plan = plan
 	}
 }
@@ -81,7 +81,7 @@ func (f *fetcher) resetSizing(rtt time.Duration) {
 // meaningful only if the broker didn't have to wait for records. That is the case if the previous response left records on the source.
 func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
 	each := perTrip(f.responseBytes, took, rtt)
-	atHand := f.behind
+	hadBacklog := f.behind
 	f.skipped = f.sizeLimit > 0 && slices.ContainsFunc(list, func(a fetchPart) bool { return a.spec.lags && !a.gotRecords })
 	// The response has left records on the source in three cases: a partition has more to come (largest), a lagging partition got nothing
 	// (skipped), or the response's size has reached the limit. That is a backlog only at a distant broker (sizeLimit > 0), and only if the
@@ -105,7 +105,7 @@ func (f *fetcher) measure(list []fetchPart, took, rtt time.Duration) {
 	if f.largest.batch >= max(largeBatch, f.bestPerTrip/2) && (narrow || took > rtt*7/4) {
 		f.sizeLimit = singleBatch
 	}
-	if atHand {
+	if hadBacklog {
 		f.changeLink(func(l *link) {
 			l.resize(perTrip(f.responseBytes, took-f.memoryWait, rtt))
 			if narrow {
@@ -136,15 +136,16 @@ func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 		return
 	}
 	f.changeLink(func(l *link) {
-		// If many fetchers have several backlogs each, the broker is about to get more fetchers, which waste nothing. So no rangeReader
-		// starts in that case. The ranges would use up the memory, and the link would reduce its connections instead of adding fetchers.
+		// If many fetchers have several lagging partitions each, more fetchers are about to be started, and those waste nothing. No
+		// rangeReader starts in that case. Its parallel requests would use up the memory, and the connections to the broker would then be
+		// reduced instead of increased.
 		if !f.skipped || l.behind+l.readers < widenFrom {
 			share = l.share(time.Now())
 		}
 	})
 	// A range occupies memory for about four round trips, while it is in transit and while it waits for the earlier ranges.
 	expected := min(share*min(h.plan.RangeSize(), f.bestPerTrip), int(f.ws.Memory[f.level].Limit/4))
-	if share >= leastShare && expected > f.bestPerTrip*3/2 && h.p.beginRanges() {
+	if share >= minRangeConns && expected > f.bestPerTrip*3/2 && h.p.beginRanges() {
 		f.changeLink(func(l *link) { l.readers++ })
 		f.setBehind(false)
 		r := newRangeReader(f, h.p, h.plan, truncates)
@@ -152,16 +153,16 @@ func (f *fetcher) maybeStartRangeReader(ctx context.Context, truncates bool) {
 	}
 }
 
-// markAwaited changes awaitedBy of the listed partitions, if the fetcher has a backlog. The field keeps a partition from being fetched
-// twice if it moves to another fetcher during a long response.
+// markAwaited changes each listed partition's awaitedBy from one fetcher to another, if f has a backlog. awaitedBy prevents a second,
+// concurrent Fetch for a partition that moves to another fetcher during a long response.
 func (f *fetcher) markAwaited(list []fetchPart, from, to *fetcher) {
 	for i := 0; f.behind && i < len(list); i++ {
 		list[i].p.awaitedBy.CompareAndSwap(from, to)
 	}
 }
 
-// awaitedByOther reports whether another fetcher of the same link and Workers still awaits a response with the partition. It returns false
-// if the partition has moved to another priority or to its wave's own fetchers, because the partition is then urgent.
+// awaitedByOther reports whether another fetcher still has a Fetch request for the partition in flight. Only fetchers with the same broker,
+// priority and Workers count. A partition that has moved to another priority, or to its wave's own fetchers, is urgent and must not wait.
 func (f *fetcher) awaitedByOther(p *Pipeline) bool {
 	other := p.awaitedBy.Load()
 	return other != nil && other.link == f.link && other.ws == f.ws

@@ -16,7 +16,7 @@ type badPartitionSearch struct {
 	errors     int           // consecutive failures of the common request, which has all unsuspected partitions
 	groups     [][]*Pipeline // halves that are still to be tried, once each
 	alone      map[*Pipeline]*isolatedPartition
-	commonNext bool // the common request goes next
+	commonNext bool // the next request is for the unsuspected partitions
 }
 
 // isolatedPartition is the back-off state of a partition that is fetched in a request of its own, because fetching it has broken the
@@ -45,7 +45,7 @@ func (x *badPartitionSearch) prune(ps []*Pipeline) {
 // inactive reports whether no request has failed lately and no partition is under suspicion.
 func (x *badPartitionSearch) inactive() bool { return x.errors+len(x.groups)+len(x.alone) == 0 }
 
-// excludes reports whether a partition is left out of the common request, because it is under suspicion.
+// excludes reports whether a partition is suspected of breaking the connection, and so is left out of the request for the other partitions.
 func (x *badPartitionSearch) excludes(p *Pipeline) bool {
 	if x.alone[p] != nil {
 		return true
@@ -70,9 +70,9 @@ func (x *badPartitionSearch) handleSuccess(list []fetchPart, kind fetchKind) {
 	}
 }
 
-// handleFailure updates the search after a request has broken the connection. now says that the error points to the request's content, so
-// the search begins at once. found is the partition that has just been identified as the cause, or nil.
-func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, now bool) (found *Pipeline) {
+// handleFailure updates the search after a request has broken the connection. atOnce makes the search begin immediately, because the error
+// points to the request's content. found is the partition that has just been identified as the cause, or nil.
+func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, atOnce bool) (found *Pipeline) {
 	switch kind {
 	case fetchAlone:
 		l := x.alone[list[0].p]
@@ -83,7 +83,7 @@ func (x *badPartitionSearch) handleFailure(list []fetchPart, kind fetchKind, now
 		x.groups = x.groups[1:]
 	default:
 		x.errors++
-		if x.errors < errorsBeforeSearch && !now {
+		if x.errors < errorsBeforeSearch && !atOnce {
 			return nil
 		}
 		x.errors = 0

@@ -15,7 +15,8 @@ import (
 // record waits for the end of a long poll.
 
 const (
-	// manyPartitions is the number of idle partitions that take a broker about smallResponsePace to read in each request.
+	// manyPartitions is the number of idle partitions from which a fetch session counts as large. A broker needs about smallResponsePace to
+	// read that many partitions for each request.
 	manyPartitions = 256
 	// busyFor is the minimum time for which a partition stays with the partner fetcher after the partition's last record.
 	busyFor = 10 * time.Second

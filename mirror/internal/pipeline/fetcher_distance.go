@@ -16,7 +16,8 @@ const (
 	rttSamples = 5
 	// A round-trip time above surelyFar times FarAway is trusted at once.
 	surelyFar = 4
-	// maxProbes and maxProbeTime limit the small requests that measure a broker's distance, because a backlog waits for those requests.
+	// maxProbes and maxProbeTime limit the number and the total time of the small requests that measure a broker's round-trip time.
+	// Fetching a backlog waits for those requests.
 	maxProbes    = 16
 	maxProbeTime = 300 * time.Millisecond
 )
@@ -74,8 +75,8 @@ func probeRTT(ctx context.Context, c *kconn.Conn, near time.Duration, most int) 
 func (f *fetcher) updateDistance(ctx context.Context, c *kconn.Conn, dist *brokerDistance) error {
 	protected := f.level == priority.Protected
 	backlog := f.behind || f.responseBytes >= smallResponseBytes // The last response has left records on the source, or was large.
-	// Small requests measure the round trip if a backlog depends on it. That is needless once this connection has found the broker
-	// near or far, or another connection has found it far.
+	// Small requests measure the round-trip time if the number of connections for a backlog depends on it. The measurement is skipped if
+	// this connection has already classified the broker, or if another connection has classified it as far.
 	needsDistance := backlog && !protected
 	known := dist.near || dist.far
 	if needsDistance && !known && !f.ws.isFar(f.broker) {

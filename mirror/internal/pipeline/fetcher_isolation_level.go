@@ -49,8 +49,8 @@ func (f *fetcher) txnFetchWait(list []fetchPart, wait time.Duration) time.Durati
 }
 
 // uncommittedPace is the minimum time between two READ_UNCOMMITTED requests. Such a Fetch returns for every batch, whereas READ_COMMITTED
-// returns for every commit, and the wake-ups would cost more than the copying (T7). On average, a commit is fetched half of this time
-// later. If the source dies in that time, the commit is lost.
+// returns only for every commit. Without a pause, the many responses would cost more than the copying (T7). On average, the pause delays
+// the fetch of a commit by half of this time. If the source dies during that delay, the commit is lost.
 const uncommittedPace = 20 * time.Millisecond
 
 // responseEnd describes where one partition's records end in a Fetch response: at which offset, whether at the high watermark, and whether

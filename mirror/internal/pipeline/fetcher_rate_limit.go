@@ -15,10 +15,11 @@ import (
 const (
 	// caughtUpFor is how long a partition counts as caught up after it was last at the source's end.
 	caughtUpFor = time.Minute
-	// caughtUpLag is the number of offsets by which any partition may lag and still count as caught up.
+	// caughtUpLag is the number of offsets by which a partition may lag and still count as caught up.
 	caughtUpLag = 100
-	// hurryFor is how long [Pipeline.Hurry] exempts a partition from the limit. It outlasts a failover's longest request to the source.
-	hurryFor = 15 * time.Second
+	// suspendLimitFor is how long [Pipeline.SuspendRateLimit] exempts a partition from the rate limit. It is longer than a failover's
+	// longest request to the source.
+	suspendLimitFor = 15 * time.Second
 	// withheldFor is how long a partition counts as rate-limited after the limit has kept it out of a request.
 	withheldFor = 5 * time.Second
 )
@@ -29,7 +30,9 @@ type rateClass uint8
 const (
 	classCaughtUp rateClass = iota
 	classBacklog            // gets the bytes that the caught-up partitions don't use
-	classUrgent             // classUrgent is exempt from the limit, because a failover waits for the partition, or clients wait for its rebuild.
+	// classUrgent is exempt from the rate limit, and its bytes are not counted. Either a failover waits for the partition, or clients wait
+	// while it is copied again.
+	classUrgent
 )
 
 // rateLimitState holds the times that determine one partition's precedence under the mirror's limit in bytes per second, and whether the
@@ -40,12 +43,12 @@ type rateLimitState struct {
 	withheldAt   time.Time // when the limit last kept the partition out of a request
 }
 
-// Hurry exempts the pipeline from the rate limit for some seconds.
-func (p *Pipeline) Hurry() {
+// SuspendRateLimit exempts the pipeline from the rate limit for some seconds.
+func (p *Pipeline) SuspendRateLimit() {
 	p.mu.Lock()
 	now := time.Now()
 	waited := p.limited(now)
-	p.urgentUntil = now.Add(hurryFor)
+	p.urgentUntil = now.Add(suspendLimitFor)
 	p.withheldAt = time.Time{}
 	p.mu.Unlock()
 	if waited {
@@ -71,10 +74,11 @@ func (p *Pipeline) rateClass(offset int64, now time.Time) rateClass {
 // counts the response's bytes against the limit.
 type pacer struct {
 	reader ratelimit.Reader
-	// permit belongs to the request in flight. If both Limited and Backlog are set, the request is for the backlog.
+	// permit is the rate limiter's decision about the request in flight. If both Limited and Backlog are set, the request is for the
+	// lagging partitions.
 	permit  ratelimit.Permit
-	bytes   [classUrgent + 1]int // the bytes of that request's response, by rateClass
-	turn    int                  // the backlog begins with the partition at this index
+	bytes   [classUrgent + 1]int // the bytes of the current response, by rateClass
+	turn    int                  // the index of the partition that comes first in the next request for the backlog
 	hasIdle bool                 // the fetch session has idle partitions, which count as caught up
 	exempt  bool                 // zero_loss protects the fetcher's partitions
 }
@@ -94,10 +98,10 @@ func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time
 	}
 	has := [classUrgent + 1]bool{classCaughtUp: c.hasIdle}
 	for i := range list {
-		has[list[i].spec.rank] = true
+		has[list[i].spec.class] = true
 	}
-	// The permit says whether a limit applies (Limited), and whether it has room for the backlog. If Backlog stays set, this request is
-	// for the backlog alone.
+	// The permit says whether a rate limit applies (Limited), and whether the limit has room for the lagging partitions (Backlog). If
+	// Backlog is still set after the following checks, this request is only for the lagging partitions.
 	p := c.reader.Permit(now, has[classBacklog] && !has[classUrgent], most)
 	due := p.Backlog
 	switch {
@@ -119,13 +123,13 @@ func (c *pacer) admit(list []fetchPart, wait time.Duration, most int32, now time
 	}
 	allowed := [...]bool{classCaughtUp: p.CaughtUp, classBacklog: due, classUrgent: true}
 	list = slices.DeleteFunc(list, func(a fetchPart) bool {
-		if !allowed[a.spec.rank] {
+		if !allowed[a.spec.class] {
 			a.p.mu.Lock()
 			defer a.p.mu.Unlock()
 			a.p.withheldAt = now
 			return true
 		}
-		return (a.spec.rank == classBacklog) != p.Backlog
+		return (a.spec.class == classBacklog) != p.Backlog
 	})
 	switch {
 	case p.Backlog:
@@ -158,7 +162,7 @@ func (c *pacer) prepay(a fetchPart, n int) bool {
 	if admitted, _ := c.admit([]fetchPart{a}, 0, int32(n), now); len(admitted) == 0 {
 		return false
 	}
-	c.bytes[a.spec.rank] = n
+	c.bytes[a.spec.class] = n
 	c.chargeResponse(nil, -1, now)
 	return true
 }

@@ -18,7 +18,7 @@ func TestBacklogsAndLivePartitionsTakeTurns(t *testing.T) {
 		now = now.Add(time.Second)
 		var list []fetchPart
 		for i, r := range ranks {
-			list = append(list, fetchPart{p: p, index: i, spec: fetchSpec{rank: r}})
+			list = append(list, fetchPart{p: p, index: i, spec: fetchSpec{class: r}})
 		}
 		list, _ = c.admit(list, time.Second, 16<<20, now)
 		for _, a := range list {

@@ -20,8 +20,8 @@ import (
 type requestState struct {
 	session fetchsession.Session
 	// sessionless builds the requests that use no fetch session. These are the requests for partitions suspected of breaking the
-	// connection, for a rate-limited backlog, and for partitions with transactions. The last kind must receive every change of the last
-	// stable offset.
+	// connection, for a rate-limited backlog, and for partitions with transactions. A partition with transactions must receive every change
+	// of the last stable offset.
 	sessionless   fetchsession.Session
 	confirmedAt   time.Time // when the partitions that a response omitted were last confirmed as unchanged
 	lastWasSmall  bool      // the last response was small, and left no records on the source
@@ -61,7 +61,7 @@ func (f *fetcher) fetch(
 	defer buf.Release()
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version = v
-	err = resp.ReadFrom(buf.Bytes()) // record bytes alias buf
+	err = resp.ReadFrom(buf.Bytes()) // the decoded records point into buf
 	switch {
 	case err != nil:
 	case session.Lost(resp):
@@ -157,7 +157,7 @@ func (f *fetcher) dispatchResponse(
 		if a.gotRecords {
 			last = max(last, i)
 		}
-		f.pace.bytes[a.spec.rank] += len(rp.RecordBatches)
+		f.pace.bytes[a.spec.class] += len(rp.RecordBatches)
 		a.inResponse = true
 		if a.spec.uncommitted {
 			a.end = endOf(rp, a.spec.offset)
@@ -171,8 +171,8 @@ func (f *fetcher) dispatchResponse(
 		return list, last, err
 	}
 	if session == &f.session {
-		// Renew only now, because the idle partitions that the response contained have been activated, and no longer rely on the
-		// confirmation.
+		// The response confirms that the idle partitions are up to date. The confirmation is renewed only now, after the idle partitions
+		// that had changes have been activated and no longer use it.
 		f.confirmation.renew(sent, now)
 	}
 	if last >= 0 && now.Sub(f.confirmedAt) < confirmEvery {

@@ -22,7 +22,7 @@ type idleConfirmation struct {
 	requestedAt time.Time   // the request was sent at this time or later
 	respondedAt time.Time   // when the response arrived
 	idle        int         // how many idle pipelines rely on this confirmation
-	activated   []*Pipeline // pipelines that are no longer idle, and that the fetcher has yet to release from its session
+	activated   []*Pipeline // activated has the pipelines that are no longer idle, but that the fetch session still treats as idle.
 }
 
 func (v *idleConfirmation) renew(requestedAt, respondedAt time.Time) {
@@ -45,7 +45,8 @@ const (
 	fetcherSide
 )
 
-// awake is the only [active.Reason] of a pipeline. Fetchers and writers serve the pipelines that are marked with it.
+// awake marks a pipeline that is running and not idle. Fetchers and writers serve only pipelines with this mark, which is a pipeline's only
+// [active.Reason].
 const awake active.Reason = 1
 
 // activityState is the part of a partition's mirroring state that says which fetcher and which writer serve the partition, and whether they
@@ -163,7 +164,7 @@ func (p *Pipeline) spooling() bool {
 	return p.ws.Spools != nil && (p.txns.buffer != nil || p.txns.spool.start < p.txns.spool.end)
 }
 
-// Spooling reports whether the spool is in use, so that a [Needs].Chore may become due just because time passes.
+// Spooling reports whether the spool is in use. If so, a [Needs].Chore may become due just because time passes.
 func (p *Pipeline) Spooling() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -189,7 +190,7 @@ func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 		return false // The pipeline has work left.
 	}
 	p.confirmation = &f.confirmation
-	// These three are empty, but their capacity occupies memory.
+	// The queue, responseBufs and gathered are empty, but their capacity occupies memory.
 	p.queue = nil
 	p.responseBufs = nil
 	p.gathered = chunks.Merger{Eager: p.gathered.Eager, HoleBase: p.gathered.HoleBase}
@@ -200,8 +201,8 @@ func (p *Pipeline) tryBecomeIdle(f *fetcher, q *fetchPart, now time.Time) bool {
 	return true
 }
 
-// Audit returns "", unless an idle pipeline has work, in which case it describes the work. Such a result means that some change has failed
-// to activate the pipeline.
+// Audit describes the work that an idle pipeline has left, or returns "". An idle pipeline should have no work, so any description means
+// that some change has failed to activate the pipeline.
 func (p *Pipeline) Audit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -211,9 +212,10 @@ func (p *Pipeline) Audit() string {
 	return p.whyNotIdle()
 }
 
-// A broker reads every partition of a fetch session for each request, so only a longer wait reduces its work for idle partitions. From
-// manyIdle partitions on, the wait is therefore extended by up to maxExtraIdleWait. A new record still ends the wait at once. The possible
-// loss that the verdict reports grows by twice the extension. That is far below the time after which the source counts as not responding.
+// A broker reads every partition of a fetch session for each request, so only a longer wait reduces its work for idle partitions. With
+// manyIdle or more partitions, the wait is therefore extended by up to maxExtraIdleWait. A new record still ends the wait at once. The
+// verdict's estimate of what a failover would lose grows by twice the extension. The estimate still stays far below the time after which
+// the source counts as not responding.
 const (
 	manyIdle         = 1000
 	maxExtraIdleWait = 250 * time.Millisecond
@@ -235,7 +237,7 @@ type idlePartition struct {
 	since time.Time
 }
 
-// releaseActivated makes the fetch session stop treating as idle the pipelines that other goroutines have activated.
+// releaseActivated finds the pipelines that other goroutines have activated, and removes their idle mark in the fetch session.
 func (f *fetcher) releaseActivated() {
 	f.confirmation.mu.Lock()
 	activated := f.confirmation.activated

@@ -13,7 +13,7 @@ const stallReportAfter = 3 * time.Second
 // The status uses it to report since when, and which transactions are the cause.
 type stableOffsetStall struct {
 	offset, high int64     // offset is -1 if the last stable offset is not stuck
-	since        time.Time // when the offset was first seen
+	since        time.Time // when the last stable offset was first seen at this value
 	found        []ledger.SourceTxn
 	err          string // why the look-up of the open transactions failed
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Small batches are gathered, and then queued as one merged batch. Normally they are queued at the end of each Fetch response. But the
-// batches of a small response linger, as in a Kafka producer, while an earlier batch is still unwritten, and the next responses add to
-// them. After a pause of the destination, a single write then catches up. Each further write would add its round trip to the tail latency.
+// Small batches are gathered, and then queued as one merged batch. Normally they are queued at the end of each Fetch response. But while an
+// earlier batch is still unwritten, the batches of a small response linger, as in a Kafka producer. The next responses add to them. After a
+// pause of the destination, a single write then catches up. Each further write would add its round trip to the tail latency.
 
 // mergeState holds a partition's small fetched batches while they are being gathered to be merged into one batch. They come after the last
 // batch in the write queue, and end at walk.Position.
@@ -28,8 +28,8 @@ type mergeState struct {
 	skipped chunks.Chunk
 }
 
-// A lingering batch keeps its whole Fetch response in memory. These limits keep the partitions of a hanging destination broker from using
-// up the other partitions' memory.
+// A batch that waits to be merged keeps its whole Fetch response in memory. These constants limit the number and the total size of such
+// responses for one partition. Otherwise the partitions of a hanging destination broker could use up the other partitions' memory.
 const (
 	lingerResponses = 32
 	lingerBytes     = 2 * smallResponseBytes
@@ -62,7 +62,8 @@ func (p *Pipeline) beginGathering(records []byte) {
 	p.gathered.HoleBase = p.walk.HoleBase
 	p.gathered.Boundary = 0
 	if p.rebuilding() {
-		p.gathered.Boundary = p.visibleTail.VEnd // the offset at which a mirror that copies from this cluster is most likely positioned
+		// No batches are merged across the old log's end, because a mirror that copies from this cluster is most likely positioned there.
+		p.gathered.Boundary = p.visibleTail.VEnd
 	}
 	if first, _, err := protocol.NextBatch(records); err == nil && first.LogAppendTime() {
 		p.gathered.MergeAppendTimes = p.ws.SplitsTimes != nil && p.ws.SplitsTimes()
@@ -90,8 +91,8 @@ func batchesUpTo(records []byte, end int64) int {
 // gather queues c, or keeps c to merge it with the following chunks. The caller must call endGathering after the last chunk. mu is held.
 func (p *Pipeline) gather(c chunks.Chunk, buf *kconn.Buffer) error {
 	p.gathered.Backlogged = p.backlogged() && p.mayMergeAcrossHoles()
-	// A chunk without a batch represents markers or aborted records. While the partition lags, batches are merged across such chunks
-	// (Pressed). So the first such chunk after the gathered batches waits in p.skipped, because queueing it would end the merge.
+	// A chunk without a batch represents markers or aborted records. While the partition lags (Backlogged), batches are merged across such
+	// chunks. So the first such chunk after the gathered batches waits in p.skipped, because queueing it would end the merge.
 	mergesAcross := p.gathered.Backlogged && c.Batch == nil
 	if mergesAcross && p.gathered.Size() > 0 && p.skipped.Next == 0 {
 		p.skipped = c

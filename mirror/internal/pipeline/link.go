@@ -13,32 +13,33 @@ import (
 // connection.
 
 const (
-	// fewLanes is the number of fetchers that keeps the network busy while one of them waits for its next response. If some topics are
-	// protected by zero_loss, the other topics begin with this many fetchers.
+	// fewLanes is the smallest number of fetchers that keeps the network busy while one fetcher waits for its next response. If zero_loss
+	// protects some topics, the unprotected topics begin with this many fetchers.
 	fewLanes = 2
 	// farLanes is the number of fetchers for a distant broker. Several small responses are written and freed sooner than one large
 	// response.
 	farLanes = 16
-	// wideLanes replaces farLanes while at least widenFrom fetchers have a backlog and a small TCP window limits them. The number stays
-	// raised for wideFor afterwards.
+	// wideLanes is the raised number of fetchers for a distant broker. It applies while at least widenFrom fetchers have a backlog and are
+	// limited by a small TCP window, and for wideFor afterwards.
 	wideLanes = 32
 	widenFrom = farLanes * 3 / 4
 	wideFor   = time.Minute
-	// mostBusy bounds the connections that carry a backlog at once, counting the connections of both fetchers and rangeReaders.
-	mostBusy = 48
-	// laneBytes is less than any socket's buffers let through in a round trip. If a connection gets less than half of laneBytes, the
-	// bandwidth is surely the limit.
+	// maxBusyConns bounds the connections that carry a backlog at once, counting the connections of both fetchers and rangeReaders.
+	maxBusyConns = 48
+	// laneBytes is a throughput, in bytes per round trip, that even the smallest socket buffers allow. So a connection that gets less than
+	// half of laneBytes is surely limited by the bandwidth.
 	laneBytes = 32 << 10
 )
 
 // link represents the network path to one source broker, as the partitions of one priority use it. It estimates how many parallel
 // connections the bandwidth can fill, and pools the extra connections. Its lock is taken after all other locks.
 type link struct {
-	mu        sync.Mutex
-	capacity  int       // how many busy connections the bandwidth can fill
-	behind    int       // the number of fetchers with a backlog
-	readers   int       // the number of partitions that are fetched in parallel ranges
-	widenedAt time.Time // when farLanes fetchers were last too few; zero after wideFor
+	mu       sync.Mutex
+	capacity int // how many busy connections the bandwidth can fill
+	behind   int // the number of fetchers with a backlog
+	readers  int // the number of partitions that are fetched in parallel ranges
+	// widenedAt is when the number of fetchers last had to be raised to wideLanes. It is reset to zero after wideFor.
+	widenedAt time.Time
 	rangeConnPool
 	tcpWindowEstimate
 }
@@ -63,8 +64,8 @@ func (ws *Workers) SetAnyProtected(on bool) {
 	}
 }
 
-// mostLanes returns the number of fetchers among which the partitions of one priority and broker are divided. mu is held.
-func (ws *Workers) mostLanes(k laneKey) int {
+// maxLanes returns the number of fetchers among which the partitions of one priority and broker are divided. mu is held.
+func (ws *Workers) maxLanes(k laneKey) int {
 	if !ws.far[k.broker] {
 		return 1
 	}
@@ -107,7 +108,7 @@ func (l *link) resize(perTrip int) {
 	busy := l.behind + l.lent
 	fit := busy * perTrip / laneBytes
 	if perTrip >= laneBytes {
-		l.capacity = min(max(l.capacity, fit, busy+1, leastShare), mostBusy)
+		l.capacity = min(max(l.capacity, fit, busy+1, minRangeConns), maxBusyConns)
 	} else if perTrip < laneBytes/2 {
 		l.capacity = max(min(l.capacity, fit), fewLanes)
 	}

@@ -19,7 +19,7 @@ const (
 type rangeConnPool struct {
 	idle      []idleConn // the oldest first
 	lent      int
-	bound     int // a lower limit on the connections, which applies for backOffFor after refusedAt
+	bound     int // bound is a reduced maximum number of connections. It applies for backOffFor after refusedAt.
 	refusedAt time.Time
 }
 
@@ -38,8 +38,8 @@ func (l *link) maxConns(now time.Time) int {
 	return l.capacity
 }
 
-// backOff limits the link to half of the connections that are borrowed now. On a broker with max.connections.per.ip, Lockstep would
-// otherwise shut its own clients out.
+// backOff limits the link to half of the connections that are borrowed now. If the broker has max.connections.per.ip, the mirror would
+// otherwise use up the connections that Lockstep needs for its clients.
 func (l *link) backOff(now time.Time) {
 	if !l.backingOff(now) || l.lent/2 < l.bound {
 		l.bound = l.lent / 2

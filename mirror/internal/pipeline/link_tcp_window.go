@@ -10,12 +10,13 @@ import (
 // broker. The status warns of such a window. If the window is the limit, each connection keeps its throughput when more connections are
 // added.
 type tcpWindowEstimate struct {
-	window     tcpwindow.Window // the best throughput of one connection during this backlog
-	keptRate   float64          // the share of recent responses that reached that throughput while many connections were busy
+	window tcpwindow.Window // the best throughput of one connection during this backlog
+	// keptRate is the share of recent responses that reached the best throughput although many connections were busy.
+	keptRate   float64
 	measuredAt time.Time
 }
 
-// estimateLifetime is the pause between two measured responses after which a backlog counts as over.
+// estimateLifetime is how long the measurements stay valid without a new measured response. After that, the backlog counts as over.
 const estimateLifetime = 10 * time.Second
 
 // observeResponse adds a response to the estimate. The broker must not have waited for the response's records. mu is held.

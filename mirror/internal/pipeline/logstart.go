@@ -5,17 +5,17 @@ import "time"
 // logStartState tracks how far the copy's log start offset may follow the source's. The copy's start is delayed until the consumer groups
 // no longer need the records below the source's start ([Config].DelaysStart).
 //
-// This state is not stored. The ledger contains only start offsets that were allowed, and a new owner of the partition gets the source's
-// start with its first fetch.
+// This state is not stored. The ledger contains only start offsets that were allowed. An instance that takes the partition over gets the
+// source's start with its first fetch.
 type logStartState struct {
 	allowed   int64 // the log start may move up to this offset
 	keepBelow int64 // the offset that was passed to KeepBelow
 	overtaken bool  // the source's log start lies above the next offset to mirror
 }
 
-// KeepBelow is for a source that is itself a copy of this log, and that began copying at the given offset. As long as the source's log
-// starts at that offset, the source has deleted nothing, so this log keeps its records below the offset. With a negative offset, this log
-// keeps all records.
+// KeepBelow protects this log's records below offset from deletion. It is for a source that is itself a copy of this log, and that began
+// copying at offset. While the source's log still starts at offset, the source has deleted nothing, so this log doesn't follow the source's
+// start. With a negative offset, this log keeps all records.
 func (p *Pipeline) KeepBelow(offset int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -73,8 +73,8 @@ func (p *Pipeline) AllowStart(start int64, fromSource bool) {
 	}
 }
 
-// ReportOvertaken stores that the source's log starts at start, above the next offset to mirror. first is true for the first call, and for
-// the first call after each successful fetch. passed reports whether the copy's log start may move to start.
+// ReportOvertaken tells the pipeline that the source's log starts at start, above the next offset to mirror. first is true for the first
+// call, and for the first call after each successful fetch. passed reports whether the copy's log start may move to start.
 func (p *Pipeline) ReportOvertaken(start int64) (first, passed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 // share the set.
 type Memories [priority.Levels]Memory
 
-// SetLimit allows each priority limit bytes for responses, and as many again for its transaction buffers. SetLimit must be called before
-// the budgets are used.
+// SetLimit sets two budgets of limit bytes for each priority: one for Fetch responses, and one for transaction buffers. SetLimit must be
+// called before the budgets are used.
 func (all *Memories) SetLimit(limit int64) {
 	for i := range all {
 		all[i].Limit = limit
@@ -93,8 +93,8 @@ func (m *Memory) acquire(ctx context.Context, n int64) error {
 }
 
 // reserve counts n bytes for a range, if the bytes are free now. Ranges are consecutive parts of one partition that are fetched in
-// parallel, and written in order. A range is urgent if it is the next to be written, because the later ranges occupy memory while they wait
-// for it.
+// parallel, and written in order. urgent says that the range is the next to be written. The later ranges occupy memory while they wait for
+// such a range.
 func (m *Memory) reserve(n int64, urgent bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -18,7 +18,7 @@ func (p *Pipeline) merges() bool {
 	case p.rebuilding():
 		// A compacted partition is being rebuilt. Another mirror that copies from this cluster may then have its position inside a newly
 		// merged batch. That mirror would have to go back to the batch's start, because a batch can only be appended whole (F8). Merging is
-		// worth that cost only with a long backlog, or with a destination so slow that even compressed batches are merged.
+		// worth that cost only with a long backlog, or with a very slow destination.
 		return p.gathered.Eager >= chunks.Compressed || p.backlogged()
 	}
 	return true
@@ -31,10 +31,10 @@ func (p *Pipeline) Merges() bool {
 	return p.merges() && !p.mergeFailed
 }
 
-// longQueue is the number of queued batches from which writing them one by one takes longer than fetching them again.
+// longQueue is the queue length at which writing the batches one by one takes longer than fetching them again in order to merge them.
 const longQueue = 64
 
-// setMergeEagerness sets which batches are merged. The slower the destination is, the higher eager is, and from chunks.Compressed on even
+// setMergeEagerness sets which kinds of batches are merged. eager is higher for a slower destination. At the level chunks.Compressed, even
 // compressed batches are merged.
 //
 // Batches are merged as they are fetched, so the first batches may have been queued unmerged, before the destination's speed was known. A
@@ -74,8 +74,8 @@ func (p *Pipeline) setMergeEagerness(eager chunks.Eagerness) {
 const (
 	// shortQueue is the number of queued batches that keeps a writer busy until the next Fetch response arrives.
 	shortQueue = 4
-	// acrossHolesLag is how long writing the pending batches separately must take before they are merged across markers and holes. Fewer
-	// than acrossHolesMinBatches batches are never merged that way, however slow the destination is.
+	// acrossHolesLag is the lag from which batches are merged across markers and holes. The lag is the time that writing the pending
+	// batches separately would take. At least acrossHolesMinBatches batches must also be pending, however slow the destination is.
 	acrossHolesLag        = 500 * time.Millisecond
 	acrossHolesMinBatches = 8
 )
@@ -89,7 +89,7 @@ func (p *Pipeline) worthMerging(it *queueItem) bool {
 	run := chunks.Merger{Eager: p.gathered.Eager, Backlogged: p.mayMergeAcrossHoles(), MergeAppendTimes: p.gathered.MergeAppendTimes}
 	if it.logTime && (!run.Backlogged || !run.MergeAppendTimes) {
 		// Batches with LogAppendTime would lose their separate timestamps in a merge. So they are merged only if their records may get an
-		// extra header (Pressed), and all instances are new enough to restore each record's own timestamp (Times).
+		// extra header (Backlogged). All instances must also be new enough to restore each record's own timestamp (MergeAppendTimes).
 		return false
 	}
 	return it.size <= chunks.MergeMax/2 && run.WorthMerging(chunks.Chunk{Batch: it.batch})
@@ -131,8 +131,9 @@ func (p *Pipeline) mayMergeAcrossHoles() bool {
 	if !p.merging || p.mergeFailed {
 		return false // Merging is not allowed now, or has failed for this partition.
 	}
-	// Only the proxy removes the extra header. So a topic that is to be read directly at the brokers later (NoNewHeaders) gets no header. A
-	// compacted topic is the exception, because its batches are merged across holes in any case.
+	// Only the proxy removes the extra header that merging across holes adds to each record. So a topic that is to be read directly at the
+	// brokers later (NoNewHeaders) is not merged that way. A compacted topic is the exception, because its batches are merged across holes
+	// in any case.
 	return p.compacted || !p.ws.Tuning.NoNewHeaders
 }
 

@@ -28,8 +28,8 @@ type Needs struct {
 	// Inspect is a range that another writer has filled in a compacted log. No batch is sent until the range is passed back in
 	// [Done].Inspected.
 	Inspect *ForeignRange
-	// VisibleTail says that a rebuild has begun, and that the pipeline needs the end of the old log, which clients still see. Nothing is
-	// fetched until that end is passed in [Done].VisibleTail.
+	// VisibleTail says that a compacted partition is about to be rebuilt in a second log. The pipeline needs the end of the old log, which
+	// clients see meanwhile. Nothing is fetched until that end is passed in [Done].VisibleTail.
 	VisibleTail bool
 	// ReplaceLog says that the rebuilt copy of a compacted partition may be far enough to replace the log that clients see. No write is in
 	// flight.
@@ -46,8 +46,10 @@ type Needs struct {
 // HaltReason says why the mirroring of a partition has halted itself: the destination's log may not end at the expected offset, for example
 // after a lost response or a new leader. The end of the log must be read again before mirroring resumes.
 type HaltReason struct {
-	Why   string // a short word, for metrics
-	Force bool   // a new generation is needed even if the log turns out to be unchanged
+	Why string // a short word, for metrics
+	// Force says that the recovery must begin a new range of the log in the ledger, with a new generation number, even if the log is
+	// unchanged.
+	Force bool
 	// Truncate says that the source has a batch at TruncateAt that overlaps the end of the copy. The copy must be truncated to that offset.
 	Truncate   bool
 	TruncateAt int64
@@ -77,7 +79,7 @@ const (
 	Diverging  EndCheckKind = iota + 1 // the Fetch response contains a diverging epoch and its end offset
 	OutOfRange                         // the Fetch response has the error OFFSET_OUT_OF_RANGE
 	Unstable                           // the last stable offset is below the position, so an ended transaction is open again (H17)
-	NewLeader                          // below Fetch v12, a new leader must confirm the last epoch and its end
+	NewLeader                          // the source has a new leader, and its Fetch version (below 12) can't report a diverged log
 )
 
 // pendingNeeds stores the work that a pipeline has requested from its partition's goroutine, such as handling an error or moving the log
@@ -136,7 +138,8 @@ type Done struct {
 	// Postponed is the check from [Needs].EndCheck, if the check should come up again in a second.
 	Postponed *EndCheck
 
-	// TruncatedAt is the offset to which the log was truncated. No record above it counts as ever shown to clients any more.
+	// TruncatedAt is the offset to which the log was truncated. The pipeline then assumes that clients have read no record above this
+	// offset.
 	TruncatedAt *int64
 	// Settled says that all writes of unknown outcome are now hidden from clients, in case they have landed.
 	Settled bool
@@ -155,9 +158,10 @@ type TxnBufferAction uint8
 const (
 	KeepTxnBuffer TxnBufferAction = iota
 	DropTxnBuffer                 // the buffer's records are fetched again
-	// ParkTxnBuffer sets the buffer aside when a rebuild begins. A failover would abandon the rebuild, and then need the buffer.
+	// ParkTxnBuffer sets the buffer aside when a compacted partition begins to be rebuilt. A failover would abandon the rebuild, and then
+	// need the buffer.
 	ParkTxnBuffer
-	DropAllTxnBuffers // drops a buffer that was set aside too
+	DropAllTxnBuffers // also drops a buffer that was set aside
 )
 
 // Advance applies the work that the partition's goroutine has completed, and lets a running pipeline continue.
@@ -169,7 +173,7 @@ func (p *Pipeline) Advance(d Done) {
 		d.Settled = true
 		d.Inspected = p.uninspected
 		d.TxnBuffer = DropAllTxnBuffers
-		p.txns.spool.unused = p.txns.spool.end // no later owner of the partition needs the spool's entries
+		p.txns.spool.unused = p.txns.spool.end // No instance that mirrors the partition later needs the spool's entries.
 		p.countUnexamined()
 	}
 	p.applyLogChanges(d)
@@ -186,7 +190,7 @@ func (p *Pipeline) Advance(d Done) {
 		p.fetchNotBefore = time.Now().Add(logStartInterval)
 	case q == d.Checked && q.Kind == NewLeader:
 		p.todo.endCheck = nil
-		p.checkedEpoch = d.CheckedEpoch // the check is repeated with a newer leader
+		p.checkedEpoch = d.CheckedEpoch // the check is repeated if the source gets a newer leader
 	case q == d.Checked:
 		p.todo.endCheck = nil
 		p.fetchNotBefore = time.Now().Add(fault.PauseMin) // the next fetch may get the same response

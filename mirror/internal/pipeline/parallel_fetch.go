@@ -14,25 +14,28 @@ import (
 // rangeReader fetches consecutive offset ranges over several connections. It gives the pipeline the responses in order, as if each had been
 // requested at the end of the previous one.
 //
-// A rangeReader handles only successful responses, and only offsets below the last stable offset. After any error, a diverging epoch or a
-// change of the pipeline's token, it discards the ranges that it has fetched ahead, and ends. The fetcher then fetches at the pipeline's
-// position, and handles the problem itself.
+// A rangeReader handles only successful responses, and only offsets below the last stable offset. It ends after any error, a diverging
+// epoch, a reset of the fetch offset or a change of the leader. It then discards the ranges that it has fetched ahead. The fetcher resumes
+// at the pipeline's position, and handles the problem itself.
 
 const (
-	// aheadFrom is the size of a backlog, in bytes, from which parallel ranges are worth their extra connections.
-	aheadFrom = 2 << 20
-	// leastShare is the number of connections from which parallel ranges are faster than a fetcher, whose responses are larger.
-	leastShare = 3
-	// rangesEach is how many ranges may be fetched ahead for each connection. With fewer ranges, connections would pause behind a slow
+	// minRangeBacklog is the smallest backlog, in bytes, that is worth fetching in parallel ranges over extra connections.
+	minRangeBacklog = 2 << 20
+	// minRangeConns is the smallest number of connections with which parallel ranges are faster than one fetcher, whose responses are
+	// larger.
+	minRangeConns = 3
+	// rangesPerConn is how many ranges may be fetched ahead for each connection. With fewer ranges, connections would pause behind a slow
 	// range, and TCP would repeat its slow start.
-	rangesEach = 6
-	// aheadFor is how long a rangeReader requests new ranges. Afterwards, the fetcher measures the TCP window again, and other partitions
+	rangesPerConn = 6
+	// rangeReadTime is how long a rangeReader requests new ranges. Afterwards, the fetcher measures the TCP window again, and other partitions
 	// get their turn.
-	aheadFor = time.Minute
-	// aheadQueue is the number of queued bytes at which the destination counts as the bottleneck.
-	aheadQueue = 8 << 20
-	// aheadStall is how long a rangeReader that makes no progress may keep memory that others wait for.
-	aheadStall = 5 * time.Second
+	rangeReadTime = time.Minute
+	// maxRangeQueueBytes is the size at which a partition's write queue counts as full while the partition is fetched in parallel ranges.
+	// The destination is then the bottleneck.
+	maxRangeQueueBytes = 8 << 20
+	// rangeStallTimeout is how long a rangeReader may keep its memory without making progress, while other fetches may be waiting for
+	// memory.
+	rangeStallTimeout = 5 * time.Second
 )
 
 // rangeReader fetches one partition's backlog from a distant source broker in parallel, as consecutive offset ranges over several
@@ -47,7 +50,7 @@ type rangeReader struct {
 
 	token      uint64
 	requests   map[*ranges.Range]*rangeRequest // one request for each range of the plan
-	inFlight   int                             // the number of requests that have not yet been received from responses
+	inFlight   int                             // the number of requests whose result has not yet been read from the channel responses
 	responses  chan *rangeRequest
 	until      time.Time // after this time, only the gaps between ranges are requested
 	progressAt time.Time // when a response last arrived or was passed to the pipeline
@@ -77,7 +80,7 @@ func (m *highestOffsets) raise(q *rangeRequest) {
 func (p *Pipeline) queueIsLow() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.queued < aheadFrom
+	return p.queued < minRangeBacklog
 }
 
 // beginRanges takes the pipeline from its fetcher. It returns false if the pipeline already has a rangeReader, or could not use one.
@@ -94,7 +97,7 @@ func (p *Pipeline) beginRanges() bool {
 func newRangeReader(f *fetcher, p *Pipeline, plan *ranges.Plan, truncates bool) *rangeReader {
 	r := &rangeReader{
 		f: f, p: p, plan: plan, truncates: truncates, requests: map[*ranges.Range]*rangeRequest{}, responses: make(chan *rangeRequest),
-		until: time.Now().Add(aheadFor), progressAt: time.Now(), offsets: highestOffsets{start: -1},
+		until: time.Now().Add(rangeReadTime), progressAt: time.Now(), offsets: highestOffsets{start: -1},
 	}
 	r.pace.reader.Limiter = f.pace.reader.Limiter
 	r.pace.exempt = f.pace.exempt
@@ -139,25 +142,25 @@ func (r *rangeReader) end() {
 	r.p.wakeWorkers()
 }
 
-// nextFetch returns the parameters of the pipeline's next fetch, and the source's last stable offset. The state fetchNot ends the
-// rangeReader.
+// nextFetch returns the parameters of the pipeline's next fetch, and the source's last stable offset. If the returned state is
+// fetchBlocked, the rangeReader must end.
 func (r *rangeReader) nextFetch() (_ fetchSpec, stable int64, _ fetchState) {
 	p := r.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	spec, _, state := p.nextFetch(r.f.broker, r.truncates, aheadQueue, time.Now())
+	spec, _, state := p.nextFetch(r.f.broker, r.truncates, maxRangeQueueBytes, time.Now())
 	switch {
 	case p.token != r.token:
-		return spec, 0, fetchNot // The position was reset or the leader has changed, so the fetched ranges are outdated.
+		return spec, 0, fetchBlocked // The position was reset or the leader has changed, so the fetched ranges are outdated.
 	case p.Priority() != r.f.level:
 		// The partition's zero_loss priority has changed, and each priority has its own connections and memory.
-		return spec, 0, fetchNot
-	case state == fetchWaits || spec.requestedAt.IsZero():
-		return spec, 0, fetchNot // The pipeline backs off after an error, or can't fetch now and has returned an empty spec.
+		return spec, 0, fetchBlocked
+	case state == fetchDelayed || spec.requestedAt.IsZero():
+		return spec, 0, fetchBlocked // The pipeline backs off after an error, or can't fetch now and has returned an empty spec.
 	}
 	spec.uncommitted = false
 	spec.urgent = false
-	spec.rank = p.rateClass(spec.offset, time.Now())
+	spec.class = p.rateClass(spec.offset, time.Now())
 	return spec, max(p.stats.SourceEnd, r.offsets.stable), state
 }
 
@@ -165,7 +168,7 @@ func (r *rangeReader) nextFetch() (_ fetchSpec, stable int64, _ fetchState) {
 func (r *rangeReader) step(ctx context.Context) bool {
 	for {
 		spec, stable, state := r.nextFetch()
-		if state == fetchNot || r.offsets.start > spec.offset {
+		if state == fetchBlocked || r.offsets.start > spec.offset {
 			return false
 		}
 		if state == fetchReady {
@@ -179,11 +182,11 @@ func (r *rangeReader) step(ctx context.Context) bool {
 		if r.plan.BytesAhead(spec.offset) > 4*float64(r.memory().Limit) {
 			return false
 		}
-		// Request even while the queue is full. Otherwise TCP would repeat its slow start after each pause.
+		// Further ranges are requested even while the write queue is full. Otherwise TCP would repeat its slow start after each pause.
 		r.requestMore(ctx, spec, stable)
-		patience := aheadStall
+		timeout := rangeStallTimeout
 		if state == fetchFull && r.memory().Waiting() == 0 {
-			patience = aheadFor
+			timeout = rangeReadTime
 		}
 		if r.inFlight > 0 {
 			return true // Responses are still to come.
@@ -191,7 +194,7 @@ func (r *rangeReader) step(ctx context.Context) bool {
 		// No request is in flight. The rangeReader continues only if it has fetched ranges left (plan), or the pipeline's queue is full. It
 		// ends after a time without progress, because its ranges occupy memory.
 		awaitsPipeline := r.plan.Len() > 0 || state == fetchFull
-		return awaitsPipeline && time.Since(r.progressAt) < patience
+		return awaitsPipeline && time.Since(r.progressAt) < timeout
 	}
 }
 
@@ -227,11 +230,11 @@ func (r *rangeReader) requestMore(ctx context.Context, spec fetchSpec, stable in
 			share = l.share(now)
 			free = l.behind+l.lent < l.maxConns(now)
 		})
-		if share < leastShare-1 {
+		if share < minRangeConns-1 {
 			r.until = now
 		}
 		end := stable
-		if !now.Before(r.until) || r.plan.Len() >= rangesEach*share {
+		if !now.Before(r.until) || r.plan.Len() >= rangesPerConn*share {
 			end = 0
 		}
 		next := r.plan.Next(spec.offset, end)
@@ -280,7 +283,7 @@ func (r *rangeReader) requestRange(ctx context.Context, next *ranges.Range, spec
 func (r *rangeReader) finishRequest(q *rangeRequest) {
 	r.inFlight--
 	r.memory().add(-q.reserved)
-	r.pace.chargeDifference(q.spec.rank, q.responseBytes-q.charged)
+	r.pace.chargeDifference(q.spec.class, q.responseBytes-q.charged)
 	r.f.changeLink(func(l *link) {
 		if q.responseBytes >= 2*laneBytes && q.warm {
 			l.resize(perTrip(q.responseBytes, q.took, q.conn.RTT()))
@@ -310,8 +313,8 @@ func (r *rangeReader) handleResponse(q *rangeRequest) bool {
 	}
 	r.offsets.raise(q)
 	r.progressAt = time.Now()
-	// Old brokers may send records beyond the last stable offset (KAFKA-9807). With the higher offsets of other responses, those records
-	// would count as committed.
+	// Old brokers may send records beyond the last stable offset (KAFKA-9807), so the rangeReader ends in that case. A higher last stable
+	// offset from another response would otherwise make those records count as committed.
 	return q.To <= q.response.LastStableOffset
 }
 

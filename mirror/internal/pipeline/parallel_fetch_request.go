@@ -72,7 +72,7 @@ func (r *rangeReader) fetch(ctx context.Context, q *rangeRequest) (err error) {
 		return err
 	}
 	req.ReplicaID = -1
-	req.MaxBytes = min(q.MaxBytes, r.f.ws.mostBytes())
+	req.MaxBytes = min(q.MaxBytes, r.f.ws.maxFetchBytes())
 	req.IsolationLevel = 1
 	req.MinBytes = 1
 	req.MaxWaitMillis = int32(r.f.ws.Tuning.FetchWaitMax.Milliseconds())

@@ -63,8 +63,9 @@ type Pipeline struct {
 
 	// rec is the partition's ledger entry. It is never modified, and only the partition's goroutine replaces it. It is not nil while the
 	// pipeline runs.
-	rec  *ledger.PartitionState
-	log  *epoch.Log         // the log in rec that is written to, which is the second copy during a rebuild
+	rec *ledger.PartitionState
+	// log is the log in rec that the pipeline writes to. While a compacted partition is rebuilt, that is the new copy.
+	log  *epoch.Log
 	live *ledger.LocalState // publishes the end of the log to this instance's proxy
 
 	lastErr  string // shown in the status; a Fetch response clears it
@@ -143,7 +144,8 @@ func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 	case dst.Broker < 0: // the queue must not hold memory while there is no leader
 		p.haltForRecovery(HaltReason{Why: "no_leader"})
 	case was.Known && dst.Known && dst.ID != was.ID:
-		p.haltForRecovery(HaltReason{Why: "leader_epoch"}) // The destination's topic has another id, so its log may be another one.
+		// The destination's topic has a different id now, so it may have a different log.
+		p.haltForRecovery(HaltReason{Why: "leader_epoch"})
 	case dst.Epoch != p.log.Open().PEpoch:
 		// Clients see new batches only if the broker writes them under the leader epoch that the ledger entry expects (F4a, F4b).
 		p.haltForRecovery(HaltReason{Why: "leader_epoch"})
@@ -155,14 +157,16 @@ func (p *Pipeline) SetLeaders(src, dst conns.Leader) {
 type StartPoint struct {
 	Tail   destlog.Tail
 	Leader conns.Leader // the destination's leader at the time when Tail was read
-	// Fresh says that the ledger entry has a new generation, which hides all earlier writes of unknown outcome from clients.
+	// Fresh says that the ledger entry was just changed to hide all earlier writes of unknown outcome from clients. The entry then has a
+	// new generation.
 	Fresh bool
 	// CaughtUp is when this or a former owner of the partition had last caught up with the source, or zero.
 	CaughtUp time.Time
 }
 
-// Start makes a halted pipeline run, and stamp its batches with the ledger entry's newest generation. No write may be in flight. If the
-// destination's leader has changed since the end of the log was read, the pipeline halts again at once, with a [HaltReason].
+// Start makes a halted pipeline run. New batches are labelled with the newest generation number in the ledger entry, which makes them
+// visible to clients. No write may be in flight. If the destination's leader has changed since the end of the log was read, the pipeline
+// halts again at once, with a [HaltReason].
 func (p *Pipeline) Start(from StartPoint) {
 	defer p.wakeWorkers()
 	p.mu.Lock()
@@ -178,7 +182,7 @@ func (p *Pipeline) Start(from StartPoint) {
 	p.txns.written = txnbuffer.Start{}
 	p.txns.safe = txnbuffer.Start{}
 	if p.reachedEndAt.IsZero() && !from.CaughtUp.IsZero() {
-		// The partition keeps its precedence under the rate limit when its owner changes.
+		// A partition that was caught up on another instance still counts as caught up, and so keeps its precedence under the rate limit.
 		p.reachedEndAt = time.Now()
 	}
 	if from.Fresh {
@@ -243,7 +247,7 @@ func (p *Pipeline) abandon() {
 }
 
 // haltForRecovery halts the pipeline with a reason, until the partition's goroutine has read the log again. The halt and the reason are set
-// under one lock, so no batch is sent and no checkpoint is taken in between. mu is held.
+// under one lock. So in between, no batch is sent, and the end of the log is not stored in the ledger. mu is held.
 func (p *Pipeline) haltForRecovery(d HaltReason) {
 	if p.running {
 		p.abandon()
@@ -291,7 +295,8 @@ func (p *Pipeline) markUnsure(at int64) {
 	}
 }
 
-// markInvalidWrite remembers that a write has landed at the broker's offset at, but must be hidden from clients.
+// markInvalidWrite remembers that a written batch must be hidden from clients. The parameter at is the broker's offset at which the batch
+// has landed.
 func (p *Pipeline) markInvalidWrite(at int64) {
 	p.markUnsure(at)
 	p.unsureInvalid = true
@@ -308,11 +313,11 @@ func (p *Pipeline) leaders() (src, dst conns.Leader) {
 func (p *Pipeline) wakeWorkers() {
 	p.mu.Lock()
 	p.activate()
-	flowing := p.running
+	running := p.running
 	src := p.src.Broker
 	dst := p.dst.Broker
 	p.mu.Unlock()
-	if flowing {
+	if running {
 		p.ws.wakeFetchers(src)
 		p.ws.wakeWriter(p, dst)
 	}

@@ -65,8 +65,8 @@ func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 			x.cause(p, it)
 			require.True(t, p.woken())
 			require.Equal(t, x.doubt, p.Needs().HaltReason)
-			require.Equal(t, x.unsure, p.Written().Unsure)
-			require.Equal(t, x.unsure >= 0 && !x.doubt.Force, p.Written().NoResponse, "a write that is known to be wrong never counts")
+			require.Equal(t, x.unsure, p.WriteHistory().Unsure)
+			require.Equal(t, x.unsure >= 0 && !x.doubt.Force, p.WriteHistory().NoResponse, "a write that is known to be wrong never counts")
 
 			p.lands(it, 1)
 			p.gets(late, answerOf(4, 4, batchtest.Batch{Base: 3, N: 1}))
@@ -129,7 +129,7 @@ func TestABatchThatIsNotAppendedTakesTheQueueWithIt(t *testing.T) {
 	p.answers(p.sends(), kmsg.ProduceResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code})
 	require.ErrorIs(t, p.Needs().Err, kerr.MessageTooLarge)
 	_, _, state := p.fetchSpec(1, true, 1<<20, time.Now())
-	require.Equal(t, fetchNot, state)
+	require.Equal(t, fetchBlocked, state)
 	p.Halt()
 	require.Error(t, p.Needs().Err, "only the owner clears it")
 }
@@ -184,12 +184,12 @@ func TestAnswerOvertakenByALeader(t *testing.T) {
 	p := flowing(t)
 	p.walk.Epoch = 0
 	state := func() fetchState { _, _, st := p.fetchSpec(1, false, 1<<20, time.Now()); return st }
-	require.Equal(t, fetchNot, state())
+	require.Equal(t, fetchBlocked, state())
 	q := p.Needs().EndCheck
 	require.Equal(t, NewLeader, q.Kind)
 	p.SetLeaders(conns.Leader{Known: true, Broker: 1, Epoch: 1}, broker1)
 	p.Advance(Done{Checked: q, CheckedEpoch: 0})
-	require.Equal(t, fetchNot, state(), "the new leader is read without having been asked")
+	require.Equal(t, fetchBlocked, state(), "the new leader is read without having been asked")
 	require.NotNil(t, p.Needs().EndCheck)
 	p.Advance(Done{Checked: p.Needs().EndCheck, CheckedEpoch: 1})
 	require.Equal(t, fetchReady, state())

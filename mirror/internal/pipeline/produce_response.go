@@ -21,20 +21,22 @@ import (
 // writeProgress is the part of a partition's mirroring state that concerns writing to the destination: the leader, the acknowledged end of
 // the log, the batch in flight, and writes whose outcome is unknown.
 type writeProgress struct {
-	dst           conns.Leader
-	gen           int16        // the generation with which new batches are stamped
-	tail          destlog.Tail // the end of the log as the destination has acknowledged it
-	recent        recentTails
-	inflight      *queueItem // the one batch that is sent and awaits its response; its writer frees it
-	expected      int64      // the base offset that the broker should give the next batch
-	inflightBase  int64      // the value of expected when inflight was sent
-	firstUnsure   int64      // the inflightBase of the first write with an unknown outcome, or -1
-	unsureInvalid bool       // the write at firstTopicError must be hidden even if it is in the log
-	// maxVisible is an offset above which no record was ever shown to clients. It is -1 until the partition's new owner has fetched from
+	dst conns.Leader
+	// gen is the generation number that is put into each new batch's header. The ledger entry says which generations clients see.
+	gen          int16
+	tail         destlog.Tail // the end of the log as the destination has acknowledged it
+	recent       recentTails
+	inflight     *queueItem // the one batch that is sent and awaits its response; its writer frees it
+	expected     int64      // the base offset that the broker should give the next batch
+	inflightBase int64      // the value of expected when inflight was sent
+	firstUnsure  int64      // the inflightBase of the first write with an unknown outcome, or -1
+	// unsureInvalid says that the write at firstUnsure must be hidden from clients, even if that write is in the log.
+	unsureInvalid bool
+	// maxVisible is an offset above which no record was ever shown to clients. It is -1 until this instance has fetched the partition from
 	// the source.
 	maxVisible      int64
 	unexamined      *ForeignRange  // another writer's range that may contain only markers (repair_direct_writes.go)
-	foreign         *ForeignRange  // the newest range that this pipeline has not written
+	foreign         *ForeignRange  // the newest range that another writer has filled
 	produceFailures int            // refused writes in a row
 	oversized       oversizedBatch // a large batch that was in flight when connections broke
 	writeNotBefore  time.Time      // no write is sent before this time
@@ -90,7 +92,7 @@ func (p *Pipeline) applyProduceResponse(it *queueItem, a *kmsg.ProduceResponseTo
 			p.handleMergeFailure(it, kerr.ErrorForCode(a.ErrorCode))
 			return false
 		}
-		// The queued batches would follow a batch that is not in the log.
+		// The queue is dropped, because its batches would follow the rejected batch, which is not in the log.
 		p.dropQueue()
 		p.fail(rejection)
 		return false
@@ -196,8 +198,8 @@ type oversizedBatch struct {
 }
 
 // A broker closes the connection, without an error code, when a request exceeds its socket.request.max.bytes. Each retry would need a
-// recovery with a new generation. A batch above oversizedBytes is therefore retried in a request of its own, and the partition fails when
-// the batch has broken oversizedMaxTries connections in a row.
+// recovery, which changes the ledger entry. A batch above oversizedBytes is therefore retried in a request of its own. The partition fails
+// when the batch has broken oversizedMaxTries connections in a row.
 const (
 	oversizedBytes    = 1 << 20
 	oversizedMaxTries = 3
@@ -209,7 +211,7 @@ func (p *Pipeline) countBrokenConn(it *queueItem, err error) {
 		return // So small a batch is assumed not to be the cause.
 	}
 	if errors.Is(err, kconn.ErrTimeout) || errors.Is(err, context.Canceled) {
-		return // Lockstep has given the request up, and the broker has not closed the connection.
+		return // Lockstep itself has given the request up, so the broker didn't close the connection.
 	}
 	if p.oversized.base != it.base || p.oversized.times == 0 {
 		p.oversized = oversizedBatch{base: it.base}
@@ -238,7 +240,7 @@ func (p *Pipeline) handleDisconnect(broker int32) {
 // is the batch's source offset, and at is the broker's offset. mu is held.
 func (p *Pipeline) indexBatch(v, at, maxTS int64) {
 	if p.rebuilding() {
-		return // during a rebuild, clients see the old log
+		return // While a compacted partition is rebuilt, clients see the old log, so the new batches are not indexed.
 	}
 	p.live.Sample(v, at)
 	p.live.Times(func(t *epoch.TimeIndex) { t.Add(at, maxTS) })

@@ -16,8 +16,8 @@ import (
 // the state that decides whether small batches are merged.
 type queueState struct {
 	mergeState
-	// queue covers consecutive source offsets. It begins after the batch in flight, or else at the acknowledged end of the log, and ends
-	// where the gathered batches begin.
+	// queue covers consecutive source offsets. It begins after the batch in flight, or else at the acknowledged end of the log. It ends
+	// before the batches that are still being gathered for a merge.
 	queue  []*queueItem
 	queued int // bytes
 	// refillAt is above 0 if the queue was full. A finished write then wakes the fetcher only once the queue is down to this size.
@@ -37,9 +37,9 @@ type queueState struct {
 // queueItem is an entry in a partition's queue of writes to the destination. It is a batch to write or, if batch is nil, a range of source
 // offsets without records that mirroring only has to skip.
 type queueItem struct {
-	batch   protocol.Batch // has its stamp once ready is set
+	batch   protocol.Batch // once ready is set, the batch's header contains its source offset and epoch
 	buf     *kconn.Buffer  // holds batch
-	ready   bool           // the batch has its stamp and can be sent, or there is no batch
+	ready   bool           // the batch is prepared and can be sent, or there is no batch
 	base    int64          // the first source offset
 	vEnd    int64          // the source offset after the batch
 	next    int64          // vEnd, or the end of the skipped offsets that follow
@@ -108,7 +108,7 @@ func (p *Pipeline) dropQueue() {
 		p.walk.Position = p.tail.Position
 		p.walk.Epoch = p.tail.Epoch
 		p.walk.HoleBase = p.tail.ChainEnd
-		if p.tail.Gen != p.gen { // this generation has no visible batch yet
+		if p.tail.Gen != p.gen { // No visible batch has been written since the ledger entry began the current range of the log.
 			p.walk.HoleBase = p.vStart()
 		}
 		p.walk.Floor = max(p.tail.VEnd, p.vStart())
@@ -124,9 +124,9 @@ func (p *Pipeline) dropQueue() {
 	}
 }
 
-// forgetOpen treats the transactions before walk.Position as unknown. Every batch then counts as inside a transaction, up to the source's
-// end offset in the next response. That is enough, because applyFetchResponse accepts no response whose last stable offset is below the
-// position. So all earlier transactions have their markers below that end offset.
+// forgetOpen is called when it is not known which transactions are open at walk.Position. Every batch then counts as inside a transaction,
+// up to the source's end offset in the next response. All earlier transactions have their markers below that end offset, because
+// applyFetchResponse accepts no response whose last stable offset is below the position.
 func (p *Pipeline) forgetOpen() {
 	p.walk.Open.Until = math.MaxInt64
 	p.awaitsOpenUntil = true
@@ -139,7 +139,8 @@ func (p *Pipeline) vStart() int64 {
 	return p.log.Open().VStart
 }
 
-// enqueue stamps and queues a fetched chunk, and retains buf for its batch. mu is held.
+// enqueue queues a fetched chunk, and writes the source's offset and leader epoch into the header of its batch. It retains buf, which holds
+// the batch. mu is held.
 func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	it := &queueItem{base: c.Base, vEnd: c.Next, next: c.Next, count: c.Count, epoch: c.Epoch, maxTS: c.MaxTS, ready: true}
 	if c.Batch == nil {
@@ -178,8 +179,8 @@ func (p *Pipeline) enqueue(c chunks.Chunk, buf *kconn.Buffer) error {
 	return nil
 }
 
-// advance moves the position, the next source offset to mirror, over the items at the head of the queue that need no write, such as
-// markers. It does nothing after an error or during a write, because it could pass a batch that never arrives. mu is held.
+// advance moves the position, the next source offset to mirror, over the queue's first items if they need no write, such as markers. It
+// does nothing after an error or during a write, because the position could then skip a batch that is never appended. mu is held.
 func (p *Pipeline) advance() {
 	moved := false
 	for p.todo.err == nil && len(p.queue) > 0 && p.inflight == nil {
@@ -308,8 +309,8 @@ func (p *Pipeline) maySend(broker int32, now time.Time) bool {
 	return true
 }
 
-// epochsEnd returns the end offset of the queued batches that follow the given item in the same leader epoch. takeBatch uses it to publish
-// one offset for all of those batches. mu is held.
+// epochsEnd returns the end offset of the queued batches that follow the given item in the same leader epoch. takeBatch uses it to raise
+// maxVisible once for all of those batches. mu is held.
 func (p *Pipeline) epochsEnd(it *queueItem) int64 {
 	end := it.vEnd
 	for _, next := range p.queue {

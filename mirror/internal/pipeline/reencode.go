@@ -15,8 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// recodePool is a pool of a few goroutines that re-encode batches that a broker won't accept as they are, and merge small batches. Jobs of
-// a higher priority run first. [Memory] bounds the waiting jobs, because each job retains a fetch buffer.
+// recodePool is a pool of a few goroutines that prepare batches for the destination. They merge small batches, and re-encode the batches
+// that a broker won't accept as they are. Jobs of a higher priority run first. [Memory] bounds the waiting jobs, because each job retains a
+// fetch buffer.
 type recodePool struct {
 	mu      sync.Mutex
 	jobs    [priority.Levels][]recodeJob
@@ -35,7 +36,7 @@ type recodeJob struct {
 	stamp protocol.Stamp
 	bufs  []*kconn.Buffer // hold the batches, and are retained while the job lives
 
-	smallResponse *smallResponse // if set, releasing it wakes the writer
+	smallResponse *smallResponse // If smallResponse is set, the finished job releases it instead of waking the writer directly.
 }
 
 func newRecodePool() *recodePool { return &recodePool{wake: make(jobs.WakeChan, 1)} }
@@ -82,7 +83,9 @@ func (s *recodePool) work(ctx context.Context) {
 		switch {
 		case ok && ctx.Err() != nil:
 			j.release()
-			if j.smallResponse != nil { // Other waves may still run, and their batches from the same response wait for this release.
+			if j.smallResponse != nil {
+				// Other waves may still be running. Their batches from the same Fetch response are not written until this reference is
+				// released.
 				j.smallResponse.release(j.p.ws)
 			}
 			s.busy.Add(-1)

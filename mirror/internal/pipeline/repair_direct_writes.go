@@ -10,20 +10,21 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// ForeignRange is a range [From, To) of the destination broker's offsets in a mirrored partition that a writer other than the mirror has
-// filled. The mirrored batch after the range begins at source offset V.
+// ForeignRange is a range of a mirrored partition on the destination that somebody other than the mirror has written. [From, To) are the
+// destination broker's offsets. The mirrored batch after the range begins at source offset V.
 type ForeignRange struct{ From, To, V int64 }
 
 // Unexpected offsets between two mirrored batches raise the alarm that somebody writes directly to the brokers. But they can be harmless
 // markers. Clients may leave open transactions behind when they move to the other cluster. The coordinator aborts those later, and writes
 // the markers into a log that is mirrored again by then. So a range of at most fewMarkers offsets is read before it raises the alarm.
 const (
-	fewMarkers  = 8
-	examineWait = time.Second // limits that read, because the other work of the partition's goroutine waits meanwhile
+	fewMarkers = 8
+	// examineWait is the timeout for reading such a range, because the other work of the partition's goroutine waits meanwhile.
+	examineWait = time.Second
 )
 
-// handleForeignRange handles a range that this pipeline has not written. A short range is examined first, and a long range is counted as a
-// foreign write at once. mu is held.
+// handleForeignRange handles a range of the log that another writer has filled. A short range is read first, because it may contain only
+// markers. A long range is counted and logged as a foreign write at once. mu is held.
 func (p *Pipeline) handleForeignRange(s *ForeignRange) {
 	p.foreign = s
 	if p.unexamined != nil || s.To-s.From > fewMarkers {

@@ -27,7 +27,8 @@ type Snapshot struct {
 
 	Expected int64        // the base offset that the broker should give the next batch
 	Tail     destlog.Tail // the end of the log as the destination has acknowledged it; zero before the first Start
-	// FetchedEnd is the source offset below which a failover would keep all committed records, without contacting the source.
+	// FetchedEnd is the source offset below which all committed records have been fetched. A failover would keep those records even if the
+	// source were unreachable.
 	FetchedEnd int64
 	// DurableEnd is the source offset below which all committed records are in the destination's log or in the spool, and so outlive the
 	// process.
@@ -38,9 +39,9 @@ type Snapshot struct {
 	// [Done].VisibleTail has been passed.
 	VisibleTail     ledger.Tail
 	SourceDrainedAt time.Time // when the source last had no further records for this log, or zero
-	// DurableAsOf is SourceDrainedAt, or an earlier time if some records that the source had at that time lie above DurableEnd. The two
-	// differ while a transaction is open: the source then has no further records, but the committed records behind the transaction are only
-	// in memory.
+	// DurableAsOf is the latest time at which all of the source's records were below DurableEnd. It is never later than SourceDrainedAt,
+	// and is earlier while a transaction is open. The source then has no further records to fetch, but the committed records behind the
+	// transaction are only in memory.
 	DurableAsOf time.Time
 	Uninspected *ForeignRange // another writer's range that has yet to be inspected ([Needs].Inspect)
 	Foreign     *ForeignRange // the newest range that another writer has filled, or nil
@@ -118,7 +119,7 @@ func (p *Pipeline) snapshot() Snapshot {
 	// batch waits to be written. While the partition is fetched over several connections, a queue below half its limit also counts as
 	// keeping up.
 	behind := p.running && p.walk.Position < p.stats.SourceEnd
-	destKeepsUp := !s.Busy || (p.fetchesRanges && p.queued < aheadQueue/2)
+	destKeepsUp := !s.Busy || (p.fetchesRanges && p.queued < maxRangeQueueBytes/2)
 	if behind && destKeepsUp {
 		s.TCPWindow = p.ws.linkTo(laneKey{broker: p.src.Broker, level: p.Priority()}).limitingTCPWindow(time.Now())
 	}
@@ -135,16 +136,16 @@ func (p *Pipeline) snapshot() Snapshot {
 	return s
 }
 
-// Measure calls f with a snapshot, and the meter of what a failover would lose. f must not call the pipeline.
+// Measure calls f with a snapshot, and with the meter that estimates what a failover would lose. f must not call the pipeline.
 func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	f(p.snapshot(), &p.exposure)
 }
 
-// Written returns the pipeline's information about its past writes, which a recovery needs to read the log again. The caller must set the
-// field Known, because the caller may have written to the log itself since the last Start.
-func (p *Pipeline) Written() destlog.WriteHistory {
+// WriteHistory returns the pipeline's information about its past writes, which a recovery needs to read the log again. The caller must set
+// the field Known, because the caller may have written to the log itself since the last Start.
+func (p *Pipeline) WriteHistory() destlog.WriteHistory {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	m := destlog.WriteHistory{Tail: p.tail, Recent: p.recent.list(), Unsure: p.firstUnsure, NoResponse: p.firstUnsure >= 0 && !p.unsureInvalid}
@@ -173,7 +174,7 @@ func (p *Pipeline) ReportError(err error) {
 	p.publishStatus()
 }
 
-// publishStatus publishes the offsets and the error that describe shows for the partition. mu is held.
+// publishStatus publishes the offsets and the error that are shown when the partition is described. mu is held.
 func (p *Pipeline) publishStatus() {
 	if p.confirmation != nil {
 		p.activate()

@@ -33,8 +33,8 @@ const (
 	spoolWait = 10 * time.Second
 	// spoolRetryPause is how long the spool is left alone after a failure.
 	spoolRetryPause = 5 * time.Second
-	// spoolTrimEvery is the interval at which unused entries are deleted from the spool. It is well above the interval at which the
-	// mirror's position is stored in the ledger. So the spool still has the entry at which a new owner of the partition resumes.
+	// spoolTrimEvery is the interval at which unused entries are deleted from the spool. The mirror's position is stored in the ledger much
+	// more often. So an instance that takes the partition over still finds the spool's entry for the stored position.
 	spoolTrimEvery = 30 * time.Second
 	// handOverWait is how long writing the spool may delay the hand-over of a partition to another instance.
 	handOverWait = 2 * time.Second
@@ -45,7 +45,7 @@ const (
 type spoolKey struct {
 	V int `json:"v"`
 	// Lineage and Owner are copied from the partition's ledger entry when the record is written. Lineage is the id of one unbroken history
-	// of the log. Owner counts the writes of the ledger entry, so a later owner of the partition has a higher number.
+	// of the log. Owner counts the writes of the ledger entry, so an instance that mirrors the partition later has a higher number.
 	Lineage string `json:"lineage"`
 	Owner   int64  `json:"owner"`
 	txnbuffer.Entry
@@ -209,8 +209,8 @@ func (p *Pipeline) spill(ctx context.Context) bool {
 	return true
 }
 
-// HandOver writes the transaction buffer of a halted pipeline to the spool, because the source may be gone when the partition's next owner
-// takes over. No [Needs].Chore may be running.
+// HandOver writes the transaction buffer of a halted pipeline to the spool, because the source may be gone when another instance takes the
+// partition over. No [Needs].Chore may be running.
 func (p *Pipeline) HandOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
@@ -276,7 +276,7 @@ func (p *Pipeline) readSpool(ctx context.Context, from, to int64, f func(key spo
 }
 
 // load reads a range of batches from the spool back into the transaction buffer.
-func (p *Pipeline) load(ctx context.Context, w *txnbuffer.TxnBuffer, s txnbuffer.SpoolRef) error {
+func (p *Pipeline) load(ctx context.Context, w *txnbuffer.Buffer, s txnbuffer.SpoolRef) error {
 	var batches []byte
 	err := p.readSpool(ctx, s.At, s.At+1, func(key spoolKey, _ int64) {
 		if key.From == s.From && key.Next == s.Next {
@@ -325,14 +325,14 @@ func (p *Pipeline) loadWanted(ctx context.Context) error {
 	return nil
 }
 
-// RestoreTxnBuffer rebuilds the transaction buffer from the entries that earlier owners of the partition wrote to the spool. It uses the
-// entries beyond at, the end of the destination's log.
+// RestoreTxnBuffer rebuilds the transaction buffer from the spool, which instances wrote while they mirrored the partition earlier. The
+// parameter at is the end of the destination's log, and only the entries beyond that end are used.
 func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at txnbuffer.Start) error {
 	if p.ws.Spools == nil {
 		return nil
 	}
 	p.mu.Lock()
-	rec, promised := p.rec, p.protection.reportedSafe > 0
+	rec, hasReportedSafe := p.rec, p.protection.reportedSafe > 0
 	p.mu.Unlock()
 	var start, end int64
 	err := p.withSpool(ctx, false, func(ctx context.Context, c *kconn.Conn, l conns.Leader, topic string) (err error) {
@@ -342,7 +342,7 @@ func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at txnbuffer.Start) err
 		}
 		return err
 	})
-	replay := txnbuffer.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, PreferLongest: promised, NeedsRelease: p.txnsNeedRelease()}
+	replay := txnbuffer.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, PreferLongest: hasReportedSafe, NeedsRelease: p.txnsNeedRelease()}
 	for again := err == nil; again; again = err == nil && replay.Restart() {
 		err = p.replaySpool(ctx, &replay, rec, start, end)
 	}
@@ -369,8 +369,8 @@ func (p *Pipeline) replaySpool(ctx context.Context, replay *txnbuffer.Replay, re
 	owner := rec.CutAt
 	for from := start; from < end && err == nil; from += step {
 		err = p.readSpool(ctx, from, min(from+step, end), func(key spoolKey, at int64) {
-			// An entry from before the log's last truncation is ignored. So is a former owner's entry that landed after an entry of a later
-			// owner.
+			// An entry from before the log's last truncation is ignored. An entry is also ignored if its instance had lost the partition,
+			// and the next instance has already written to the spool.
 			if key.Lineage == rec.Lineage && key.Owner >= owner && replay.Add(key.Entry, at) {
 				owner = key.Owner
 				for b := range txnbuffer.Batches(key.Batches) {
@@ -387,7 +387,7 @@ const spoolTopicPrefix = ledger.SpoolPrefix
 // SpoolTopic is the name of a mirrored topic's spool. Partition n of the spool
 // serves partition n of the topic.
 func SpoolTopic(topic string) string {
-	const longest = 249 // org.apache.kafka.common.internals.Topic
+	const longest = 249 // Kafka's maximum length of a topic name (org.apache.kafka.common.internals.Topic)
 	name := spoolTopicPrefix + "_" + topic
 	if len(name) > longest {
 		name = fmt.Sprintf("%s-%x", name[:longest-1-2*sha256.Size], sha256.Sum256([]byte(topic)))

@@ -21,10 +21,10 @@ import (
 // txnState is the part of a partition's mirroring state that deals with the source's transactions: the buffer in which fetched batches wait
 // for their commit or abort markers, and the spool that takes the buffer's overflow.
 type txnState struct {
-	buffer *txnbuffer.TxnBuffer // nil while the source has no transactions
+	buffer *txnbuffer.Buffer // nil while the source has no transactions
 	// parked is the transaction buffer of the old log, set aside while a compacted partition is rebuilt. A failover abandons the rebuild,
 	// and continues with this buffer.
-	parked *txnbuffer.TxnBuffer
+	parked *txnbuffer.Buffer
 	wanted *txnbuffer.SpoolRef // a range that must be read from the spool before the queue can continue
 	spool  spoolState
 	// written is where the log ended at the last call of [Pipeline.ConfirmSameLeader], and safe is where the log ended at the call before
@@ -35,7 +35,8 @@ type txnState struct {
 // txnBufferIdle is how long after the last transaction a partition drops its transaction buffer.
 const txnBufferIdle = 30 * time.Second
 
-// fetchedEnd returns the source offset below which a failover would keep all committed records, without contacting the source. mu is held.
+// fetchedEnd returns the source offset below which all committed records have been fetched. A failover would keep those records even if the
+// source were unreachable. mu is held.
 func (p *Pipeline) fetchedEnd() int64 {
 	if w := p.txns.buffer; w.Covers(p.tail.Position) {
 		return w.End()
@@ -44,7 +45,7 @@ func (p *Pipeline) fetchedEnd() int64 {
 }
 
 // setTxnBuffer closes the transaction buffer, and replaces it with w. mu is held.
-func (p *Pipeline) setTxnBuffer(w *txnbuffer.TxnBuffer) {
+func (p *Pipeline) setTxnBuffer(w *txnbuffer.Buffer) {
 	p.txns.buffer.Close()
 	p.txns.buffer = w
 	p.txns.wanted = nil
@@ -75,7 +76,7 @@ func (p *Pipeline) unpark() {
 
 // currentTxnBuffer returns the transaction buffer from which the queue is filled, or nil. It first trims the buffer, or drops a buffer that
 // has become unusable. mu is held, and the pipeline is running.
-func (p *Pipeline) currentTxnBuffer() *txnbuffer.TxnBuffer {
+func (p *Pipeline) currentTxnBuffer() *txnbuffer.Buffer {
 	if p.txns.parked != nil && !p.rebuilding() {
 		p.txns.parked.Close()
 		p.txns.parked = nil
@@ -83,7 +84,8 @@ func (p *Pipeline) currentTxnBuffer() *txnbuffer.TxnBuffer {
 	switch w := p.txns.buffer; {
 	case w == nil:
 	case !w.Covers(p.walk.Position), w.TxnsResolved():
-		// The destination has lost records before the buffer's start, or a failover has used the buffer up.
+		// The buffer is unusable: either the destination has lost records before the buffer's start, or a failover has already decided the
+		// buffer's transactions.
 		p.setTxnBuffer(nil)
 	case p.memory().TxnBuffers.Used() > p.memory().TxnBuffers.Limit/unsafeShare:
 		p.trim(w, p.logEnd())
@@ -93,7 +95,8 @@ func (p *Pipeline) currentTxnBuffer() *txnbuffer.TxnBuffer {
 	return p.txns.buffer
 }
 
-// Transaction buffers keep acknowledged batches only while they use at most 1/unsafeShare of their memory budget.
+// A transaction buffer normally keeps batches for a while after the destination has acknowledged them. It stops doing so when all buffers
+// together use more than 1/unsafeShare of their memory budget.
 const unsafeShare = 8
 
 // logEnd returns the acknowledged end of the log. mu is held.
@@ -103,10 +106,10 @@ func (p *Pipeline) logEnd() txnbuffer.Start {
 
 // ConfirmSameLeader tells the pipeline that the destination's newest metadata has the same leader epoch as the previous metadata.
 //
-// A Produce request contains no leader epoch. So a broker that was elected again still acknowledges batches, although its new epoch makes
-// them hidden from clients. Those batches are written again only if they provably continue the log (H31). Otherwise, if the source is lost
-// just then, only the transaction buffer can complete their transactions. So the buffer keeps an acknowledged batch until metadata that was
-// requested afterwards shows no election (R3).
+// A Produce request contains no leader epoch. So a broker that was elected again still acknowledges batches, but Lockstep hides the batches
+// of that unexpected epoch from clients. Those batches are written again only if they provably continue the log (H31). If they don't, and
+// the source is lost just then, only the transaction buffer can complete their transactions. So the buffer keeps an acknowledged batch
+// until a later Metadata request shows that there was no election (R3).
 func (p *Pipeline) ConfirmSameLeader() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,8 +188,8 @@ func (p *Pipeline) queueReleased() {
 		if size == 0 {
 			return
 		}
-		// The batches are copied, because the queue stamps batches in place. The transaction buffer needs the originals until the
-		// destination has acknowledged the copies.
+		// The batches are copied, because queueing a batch overwrites part of its header. The transaction buffer needs the originals until
+		// the destination has acknowledged the copies.
 		buf := p.memory().getNoWait(p.ws.Source.Pool, size)
 		p.releasedBatches = len(batches) / 2 // the other half may be markers
 		stop := p.queueRecords(joinBatches(buf.Empty(), batches), nil, -1, nil, buf)
@@ -258,9 +261,9 @@ type Leftover struct {
 	Merges bool        // small batches may be merged
 }
 
-// Leftover describes the transaction buffer that continues the log at its end, at. It returns nil if there is no such buffer. If no such
-// buffer is in memory and restore is set, Leftover tries to restore one from the spool. The pipeline must stay halted for as long as the
-// result is used.
+// Leftover describes the transaction buffer that continues the destination's log, or returns nil if there is no such buffer. The parameter
+// at is the end of that log. If no such buffer is in memory and restore is set, Leftover tries to restore one from the spool. The pipeline
+// must stay halted for as long as the result is used.
 func (p *Pipeline) Leftover(ctx context.Context, at txnbuffer.Start, restore bool) (*Leftover, error) {
 	p.mu.Lock()
 	if p.txns.parked != nil {

@@ -59,8 +59,8 @@ type Tuning struct {
 	FarAway, SpoolAfter                   time.Duration
 	SpoolMaxBytes                         int64
 	KeepBatches                           bool
-	// NoNewHeaders is for topics that are to be read directly at the brokers later. Merging then renumbers records, which adds a header to
-	// them, only in compacted topics.
+	// NoNewHeaders is for topics that are to be read directly at the brokers later. Merging batches across holes adds a header to each
+	// record. With NoNewHeaders, only the batches of compacted topics are merged that way.
 	NoNewHeaders bool
 }
 
@@ -87,10 +87,10 @@ type Workers struct {
 // routingTable holds the fetchers and writers of a mirror, the partitions to assign to them, and the brokers' addresses. All waves of the
 // mirror share one table, and so share their connections.
 type routingTable struct {
-	SourceQuota, DestQuota exposure.Quota // whether that cluster throttles the mirror
+	SourceQuota, DestQuota exposure.Quota // whether the source or the destination throttles the mirror
 
 	first        *Workers // the Workers whose Run assigns the partitions
-	common       *Workers // the Workers that has the shared fetchers and writers, which no wave has to itself
+	common       *Workers // common is the Workers whose fetchers and writers the waves share.
 	ended        chan struct{}
 	changes      atomic.Uint64
 	anyProtected atomic.Bool // zero_loss protects some topic (link.go)
@@ -98,13 +98,13 @@ type routingTable struct {
 	loops        sync.WaitGroup // fetchers and writers
 
 	linksMu sync.Mutex
-	links   map[laneKey]*link // by broker and level
+	links   map[laneKey]*link // by source broker and priority
 
 	mu           sync.Mutex
 	ctx          context.Context // ctx is the context of Run. It is nil before and after Run, when no goroutine may be started.
 	parts        map[*Pipeline]struct{}
 	source, dest map[int32]string // the brokers' addresses
-	far          map[int32]bool   // source brokers a long way off
+	far          map[int32]bool   // the source brokers with a long round-trip time
 	fetchers     map[laneKey]*fetcher
 	writers      map[laneKey]*writer
 }
@@ -120,8 +120,9 @@ func NewWorkers(c Config) *Workers {
 	return ws
 }
 
-// routePause delays a run of route, so that one run covers the thousands of partitions that are added or removed together. A run goes over
-// all partitions, so the interval between runs is also at least routeEach for each partition.
+// routePause delays a reassignment of the partitions, so that one reassignment covers the thousands of partitions that are added or removed
+// together. A reassignment goes over all partitions, so the interval between two of them is also at least routeEach times the number of
+// partitions.
 const (
 	routePause = 2 * time.Millisecond
 	routeEach  = 4 * time.Microsecond
@@ -130,17 +131,17 @@ const (
 // Run drives the pipelines until ctx ends. It returns when all of its goroutines have ended.
 func (ws *Workers) Run(ctx context.Context) {
 	// The recodePool ends last, because it must free the buffers of the jobs that the fetchers and writers have submitted.
-	slowCtx, endSlow := context.WithCancel(context.WithoutCancel(ctx))
-	var slow sync.WaitGroup
+	recodeCtx, endRecoding := context.WithCancel(context.WithoutCancel(ctx))
+	var recoders sync.WaitGroup
 	for range ws.Tuning.SlowWorkers {
-		slow.Go(func() { ws.recoder.work(slowCtx) })
+		recoders.Go(func() { ws.recoder.work(recodeCtx) })
 	}
 	if ws == ws.first {
 		ws.keepRouting(ctx)
 	}
 	<-ws.ended
-	endSlow()
-	slow.Wait()
+	endRecoding()
+	recoders.Wait()
 }
 
 // keepRouting reassigns the partitions to fetchers and writers whenever that is requested. It returns when ctx has ended and all fetchers

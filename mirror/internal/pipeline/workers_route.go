@@ -38,7 +38,7 @@ func (ws *Workers) route() {
 	// broker addresses, from the newest metadata if it has them
 	from := map[int32]string{}
 	to := map[int32]string{}
-	led := map[laneKey][]*Pipeline{} // each source broker's partitions, under the key of lane 0
+	led := map[laneKey][]*Pipeline{} // each source broker's partitions, before they are divided among its fetchers
 	for _, p := range sortParts(slices.Collect(maps.Keys(ws.parts))) {
 		s, d := p.leaders()
 		level := p.Priority()
@@ -55,7 +55,7 @@ func (ws *Workers) route() {
 		}
 	}
 	for k, ps := range led {
-		for lane, some := range splitIntoLanes(ps, ws.mostLanes(k)) {
+		for lane, some := range splitIntoLanes(ps, ws.maxLanes(k)) {
 			k.lane = lane
 			if len(some) > 0 {
 				fetch[k] = some
@@ -75,19 +75,20 @@ func splitIntoLanes(ps []*Pipeline, lanes int) [][]*Pipeline {
 	if lanes == 1 {
 		return [][]*Pipeline{ps}
 	}
-	dealt := make([][]*Pipeline, lanes)
+	byLane := make([][]*Pipeline, lanes)
 	for i, p := range ps {
 		if len(ps) >= manyPartitions {
 			// A broker leads every nth partition, so the partition numbers alone could leave some fetchers without partitions.
 			i = int(crc32.ChecksumIEEE([]byte(p.topic))>>2) + int(p.partition) + int(p.partition)/lanes
 		}
-		dealt[i%lanes] = append(dealt[i%lanes], p)
+		byLane[i%lanes] = append(byLane[i%lanes], p)
 	}
-	return dealt
+	return byLane
 }
 
-// finishReplacedWriters lets a writer that is no longer needed complete its request, if its partitions may only have moved to another
-// priority or to their wave's own writers. Cancelling the request would leave the outcome of its batches unknown. mu is held.
+// finishReplacedWriters lets a replaced writer complete its request before it ends. A writer counts as replaced if its partitions may only
+// have moved to another priority, or to their wave's own writers. Cancelling the request would leave the outcome of its batches unknown. mu
+// is held.
 func (ws *Workers) finishReplacedWriters(want map[laneKey][]*Pipeline, addrs map[int32]string) {
 	goesOn := map[laneKey]bool{}
 	for k := range want {
@@ -155,11 +156,12 @@ func sortParts(ps []*Pipeline) []*Pipeline {
 // wakeUps collects the fetchers and writers that must be woken because of a broker's response, and the metadata that must be refreshed.
 // Each is then woken only once, after the whole response has been handled.
 type wakeUps struct {
-	fetchers      []int32 // by broker
-	writers       []laneKey
-	smallResponse *smallResponse // if set, releasing it wakes the writers instead
-	lingered      lingeringSet   // pipelines that the current writer keeps for its next request
-	source, dest  bool           // that cluster's metadata is out of date
+	fetchers []int32 // by broker
+	writers  []laneKey
+	// If smallResponse is set, it collects the writers to wake, and wakes them when its last reference is released.
+	smallResponse *smallResponse
+	lingered      lingeringSet // the pipelines whose further batches go into the same writer's next request
+	source, dest  bool         // that cluster's metadata is out of date
 }
 
 func (w *wakeUps) send(ws *Workers) {
@@ -208,7 +210,7 @@ func (ws *Workers) wakeFetchers(broker int32) {
 	for level := range priority.Levels {
 		for _, transactional := range [...]bool{false, true} {
 			k := laneKey{broker: broker, level: level, transactional: transactional, wave: of}
-			for k.lane = range ws.mostLanes(k) {
+			for k.lane = range ws.maxLanes(k) {
 				if routed := ws.fetchers[k]; routed != nil {
 					for f := range routed.withPartner {
 						f.wake.Wake()
@@ -233,7 +235,7 @@ func (ws *Workers) allFetchers(yield func(*fetcher) bool) {
 // setLaneCounts stores in each fetcher how many connections read from its broker. led contains each broker's partitions. mu is held.
 func (ws *Workers) setLaneCounts(led map[laneKey][]*Pipeline) {
 	for k, f := range ws.fetchers {
-		lanes := min(len(led[laneKey{broker: k.broker, level: k.level, transactional: k.transactional, wave: k.wave}]), ws.mostLanes(k))
+		lanes := min(len(led[laneKey{broker: k.broker, level: k.level, transactional: k.transactional, wave: k.wave}]), ws.maxLanes(k))
 		f.transactional.Store(k.transactional)
 		f.lanes.Store(int32(lanes))
 	}
@@ -292,8 +294,8 @@ func (l *brokerLoop) partitions() []*Pipeline {
 	return l.routed.parts
 }
 
-// awakeParts returns the pipelines that are running and not idle, sorted. The result is valid until the next call.
-func (l *brokerLoop) awakeParts() []*Pipeline {
+// activeParts returns the pipelines that are running and not idle, sorted. The result is valid until the next call.
+func (l *brokerLoop) activeParts() []*Pipeline {
 	if now := l.awake.Now(); now != l.listed {
 		clear(l.sorted) // the reused slice must not keep removed partitions in memory
 		l.sorted = sortParts(l.awake.Active(l.sorted[:0]))

@@ -25,13 +25,13 @@ import (
 )
 
 // writer is a goroutine that sends mirrored batches to one destination broker in Produce requests, over one connection. It sends one
-// request at a time, with at most one batch for each partition. Each broker gets [Tuning].Lanes writers, by default two, because a broker
-// reads a connection's next request only after it has responded to the previous one.
+// request at a time, with at most one batch for each partition. A broker reads a connection's next request only after it has responded to
+// the previous one. So each broker gets [Tuning].Lanes writers, by default two.
 type writer struct {
 	brokerLoop
 	guestState
 	took     prometheus.Observer // how long the broker takes for a request
-	trips    produceLatency
+	latency  produceLatency
 	finished atomic.Bool
 
 	enc     produce.Encoder
@@ -50,9 +50,8 @@ func (w *writer) finish() {
 	w.setParts(nil)
 }
 
-// idleLimit is how long a connection may lie unused before it is replaced
-// rather than tried: brokers close theirs after connections.max.idle.ms (10
-// minutes), and a batch sent into a closed one would have an unknown outcome.
+// idleLimit is how long a connection may stay unused before the writer replaces it with a new one. Brokers close a connection after
+// connections.max.idle.ms (10 minutes). A batch that is sent over a closed connection would have an unknown outcome.
 const idleLimit = 4 * time.Minute
 
 // producePart is one partition's batch in a Produce request to the destination. It is used to match the partition's part of the response
@@ -119,7 +118,7 @@ func (w *writer) run(ctx context.Context) {
 		}
 
 		for i := range list {
-			if s := &list[i]; w.hasLost(s.p) {
+			if s := &list[i]; w.partitionMoved(s.p) {
 				// The partition's new writer may have skipped it while this batch was in flight, so wake that writer.
 				w.ws.wakeWriter(s.p, s.leader.Broker)
 			}
@@ -133,18 +132,18 @@ func (w *writer) run(ctx context.Context) {
 	}
 }
 
-// hasLost reports whether a partition of the last request has since moved to another writer.
-func (w *writer) hasLost(p *Pipeline) bool {
+// partitionMoved reports whether a partition of the last request has since moved to another writer.
+func (w *writer) partitionMoved(p *Pipeline) bool {
 	return p.Priority() != w.level || p.ws.servingWorkers() != w.ws || w.finished.Load()
 }
 
-// roomForOne is the room for the first batch of a request, which must always fit.
+// roomForOne is the size limit for the first batch of a request. It is so large that the first batch always fits.
 const roomForOne = 1 << 30
 
 // collect takes the next batch of each partition until the request is full. turn rotates the first partition, for fairness. guests are
 // other writers' partitions that may join the request.
 func (w *writer) collect(list []producePart, turn int, guests []*Pipeline) []producePart {
-	ps := w.awakeParts()
+	ps := w.activeParts()
 	room := w.ws.Tuning.ProduceMaxBytes
 	now := time.Now()
 	for i := range len(ps) + len(guests) {
@@ -225,7 +224,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []producePa
 	clear(w.appends) // the reused slice must not keep batches in memory
 	took := time.Since(began)
 	w.took.Observe(took.Seconds())
-	w.trips.add(took, conn.RTT(), size, len(list))
+	w.latency.add(took, conn.RTT(), size, len(list))
 	if err != nil {
 		return err
 	}
@@ -236,7 +235,7 @@ func (w *writer) produce(ctx context.Context, conn *kconn.Conn, list []producePa
 		return err
 	}
 	w.ws.DestQuota.ObserveThrottle(resp.ThrottleMillis)
-	due, left := dispatchProduceResponse(list, v, resp, w.trips.eagerness())
+	due, left := dispatchProduceResponse(list, v, resp, w.latency.eagerness())
 	due.send(w.ws)
 	w.awaitLingering(ctx, due.lingered)
 	if left != 0 {
@@ -310,8 +309,9 @@ const (
 	slowTrip = 2 * time.Millisecond
 	// perByte is the assumed transfer time of one byte, which corresponds to 500 MB/s. Merging saves none of that time.
 	perByte = 2 * time.Nanosecond
-	// fewBatches is the number of batches in a request up to which merging still pays, by about a fifth on a busy machine. With each
-	// further batch, the round trip matters less: with 100 partitions, merging takes 1.7 times the CPU and gains nothing.
+	// fewBatches is the largest number of batches in a request for which merging still pays. The gain is then about a fifth on a busy
+	// machine. With each further batch, the round trip matters less: with 100 partitions, merging takes 1.7 times the CPU and gains
+	// nothing.
 	fewBatches = 4
 	// recompress is about how long a batch of 64 KiB takes to be decompressed and compressed again.
 	recompress = 250 * time.Microsecond

@@ -20,8 +20,8 @@ import (
 type guestState struct {
 	idle   atomic.Bool // the writer has a connection, and nothing to write
 	guests atomic.Pointer[[]*Pipeline]
-	// stay has the pipelines whose batches lingered during the last request, and go into the next request. Only the writer's goroutine uses
-	// it.
+	// stay has the pipelines that gathered further batches during the last request. Those batches go into this writer's next request. Only
+	// the writer's goroutine uses stay.
 	stay map[*Pipeline]bool
 }
 
@@ -73,7 +73,7 @@ func (t *smallResponse) release(ws *Workers) {
 // flight. The writer waits until those batches are merged, and sends them together in its next request.
 type lingeringSet struct {
 	parts  map[*Pipeline]bool
-	merges *smallResponse // tracks the merges of the lingering batches; the writer has the reference that a fetcher otherwise has
+	merges *smallResponse // merges tracks the merging of the accumulated batches. The writer holds its first reference.
 }
 
 func (l *lingeringSet) add(p *Pipeline) *smallResponse {
@@ -95,7 +95,7 @@ func (w *writer) awaitLingering(ctx context.Context, l lingeringSet) {
 	// The wait has a timeout, because the merge may be in another wave's pool, which may have ended.
 	backoff.SleepOrWake(ctx, time.Second, l.merges.merged)
 	w.stay = l.parts
-	maps.DeleteFunc(w.stay, func(p *Pipeline, _ bool) bool { return w.hasLost(p) })
+	maps.DeleteFunc(w.stay, func(p *Pipeline, _ bool) bool { return w.partitionMoved(p) })
 }
 
 // pendingWrite pairs a partition that has batches to write with the key of its writer, which must be woken to send them.
@@ -121,9 +121,9 @@ func (w *wakeUps) combine(ws *Workers, all []pendingWrite) {
 	for _, first := range slices.Clone(w.writers) {
 		host := ws.writers[first]
 		if first.lane != 0 || first.level != priority.Ordinary {
-			// Only lane 0 of the ordinary priority hosts. The other priorities are for topics that zero_loss protects, whose batches stay
-			// with their own writers. partitionsAndGuests relies on this rule: after a broken connection, only guests of the ordinary
-			// priority check whether the broker has lost their records.
+			// Only the first writer (lane 0) of the ordinary priority takes other writers' partitions as guests. The other priorities are
+			// for topics that zero_loss protects, whose batches stay with their own writers. partitionsAndGuests relies on this rule: after
+			// a broken connection, only guests of the ordinary priority check whether the broker has lost their records.
 			continue
 		}
 		if host == nil || !host.idle.Load() {
@@ -152,7 +152,8 @@ func (w *writer) takeGuests() (all []*Pipeline) {
 	return all
 }
 
-// returnGuests wakes the own writer of each guest that has more to write. It skips the guests that stay for this writer's next request.
+// returnGuests hands the guests, which are other writers' partitions, back by waking those writers if there is more to write. It skips the
+// guests that stay for this writer's next request.
 func (w *writer) returnGuests(guests []*Pipeline) {
 	var due wakeUps
 	for _, p := range guests {

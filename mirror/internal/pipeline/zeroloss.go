@@ -16,18 +16,18 @@ import (
 // that was reported as safely stored on the destination.
 type zeroLossState struct {
 	onProgress func() // nil unless the partition is protected
-	// reportedSafe is the highest offset that this or a former owner of the partition has reported as safe. Until the destination's log has
-	// reached this offset, the spool may have the only copy of some records.
+	// reportedSafe is the highest offset that any instance has reported as safely stored on the destination. Until the destination's log
+	// has reached this offset, the spool may have the only copy of some records.
 	reportedSafe int64
 }
 
-// Protect makes the pipeline call moved whenever the result of [Pipeline.SafeOffsets] may have grown. moved must not block or call the
-// pipeline. A nil function ends the protection. promised is the highest offset that has already been reported as safe.
-func (p *Pipeline) Protect(moved func(), promised int64) {
+// Protect makes the pipeline call onProgress whenever the result of [Pipeline.SafeOffsets] may have grown. onProgress must not block or
+// call the pipeline. A nil function ends the protection. reportedSafe is the highest offset that has already been reported as safe.
+func (p *Pipeline) Protect(onProgress func(), reportedSafe int64) {
 	defer p.wakeWorkers()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.protection = zeroLossState{moved, promised}
+	p.protection = zeroLossState{onProgress, reportedSafe}
 	p.notifyProgress()
 }
 
@@ -38,8 +38,9 @@ func (p *Pipeline) notifyProgress() {
 	}
 }
 
-// writesThrough reports whether all batches in the transaction buffer are written to the spool at once. That is not done during a first
-// copy or a rebuild, because no client waits for those batches, and they would be written twice. mu is held.
+// writesThrough reports whether all batches in the transaction buffer are written to the spool at once, as zero_loss needs. That is not
+// done during a first copy, because no client waits for its batches, and they would be written twice. Nor is it done while a compacted
+// partition is rebuilt. mu is held.
 func (p *Pipeline) writesThrough() bool {
 	return p.protection.onProgress != nil && !p.reachedEndAt.IsZero() && !p.rebuilding()
 }
@@ -53,9 +54,9 @@ func (p *Pipeline) spoolDue(now time.Time) bool {
 }
 
 // trim removes from the transaction buffer the batches that are in the destination's log, unless they are about to be written to the spool.
-// Markers are not copied to the log, so only the spool shows a new owner of the partition how far consumers may have read. trim doesn't
-// wait for a spool that has fallen behind. mu is held.
-func (p *Pipeline) trim(w *txnbuffer.TxnBuffer, to txnbuffer.Start) {
+// Markers are not copied to the log. So only the spool shows an instance that takes the partition over how far consumers may have read.
+// trim doesn't wait for a spool that has fallen behind. mu is held.
+func (p *Pipeline) trim(w *txnbuffer.Buffer, to txnbuffer.Start) {
 	const most = 1 << 20
 	if p.writesThrough() && to.Offset > w.SpooledEnd() && p.spoolErr() == nil {
 		if size := w.Unspooled(); size > 0 && size < most {
@@ -65,8 +66,8 @@ func (p *Pipeline) trim(w *txnbuffer.TxnBuffer, to txnbuffer.Start) {
 	w.Trim(to)
 }
 
-// lacksSafeRecords reports whether records were reported as safe that are neither in the log, which ends at at, nor in the transaction
-// buffer. Only the spool can have those records. mu is held.
+// lacksSafeRecords reports whether some records were reported as safe, but are neither in the destination's log nor in the transaction
+// buffer. Only the spool can have such records. The parameter at is the end of the log. mu is held.
 func (p *Pipeline) lacksSafeRecords(at int64) bool {
 	if w := p.txns.buffer; w.Covers(at) {
 		at = w.End()
@@ -77,9 +78,9 @@ func (p *Pipeline) lacksSafeRecords(at int64) bool {
 // SafeOffsets says up to which offset a partition's records would survive the loss of both the source and this instance. With zero_loss, it
 // determines which acknowledgements producers may get.
 //
-// The offsets are valid only while the destination's leader still has the epoch in Leader and the offset P. A broker that was elected again
-// goes on acknowledging batches, but those are hidden records, because Lockstep shows only the batches of the leader epoch that it expects
-// (H31).
+// The offsets are valid only while the destination's leader still has the leader epoch in Leader, and its log still reaches offset P. A
+// broker that was elected again goes on acknowledging batches. But those batches are hidden, because Lockstep shows only the batches of the
+// leader epoch that it expects (H31).
 type SafeOffsets struct {
 	// All records below Safe are in the log or in the spool. Below Stable, each transaction's marker is stored too.
 	Safe, Stable int64
@@ -105,8 +106,8 @@ func (p *Pipeline) SafeOffsets(cp *ledger.Checkpoint) (r SafeOffsets, ok bool) {
 	// the destination's brokers count them.
 	t := p.tail
 	stored := max(t.VEnd, p.log.Open().VStart, p.log.Start)
-	// An instance that takes over learns of the holes from the checkpoint. The checkpoint must be from after the last truncation, and must
-	// name the same last batch.
+	// An instance that takes over learns of the holes from cp, the end of the log that is stored in the ledger. cp counts only if it was
+	// stored after the last truncation, and has the same last batch as the log has now.
 	sinceTruncation := cp != nil && cp.StateEpoch >= p.rec.CutAt
 	if sinceTruncation && cp.V == t.VEnd && cp.P == t.P {
 		stored = max(stored, cp.Position)

@@ -48,8 +48,9 @@ func (p *Pipeline) Held() bool {
 // Priority returns the priority of all work for the partition. It takes no lock.
 func (p *Pipeline) Priority() priority.Level { return priority.Level(p.prio.level.Load()) }
 
-// copiesOld reports whether the pipeline copies old records, as in a first copy, a repeated copy or a rebuild. It is false for a pipeline
-// that has merely fallen behind, because the clients that wait for that pipeline bound its lag. mu is held.
+// copiesOld reports whether the pipeline copies old records, as in a first copy, a repeated copy or the rebuild of a compacted partition.
+// It is false for a pipeline that has merely fallen behind. The lag of such a pipeline is bounded, because its clients wait for it. mu is
+// held.
 func (p *Pipeline) copiesOld() bool {
 	if p.rebuilding() {
 		return true // A compacted partition is being rebuilt, which is a backlog like a first copy.

@@ -26,7 +26,7 @@ func TestWhatDecidesThePriority(t *testing.T) {
 	is(priority.Protected, "a new topic")
 	p.hears(t, 500, 500, batchtest.Batch{N: 1})
 	is(priority.CatchingUp, "it turns out to have old records")
-	require.Equal(t, classUrgent, p.asks(t).spec.rank, "clients wait for them, so no limit applies")
+	require.Equal(t, classUrgent, p.asks(t).spec.class, "clients wait for them, so no limit applies")
 	p.hears(t, 500, 500, batchtest.Batch{Base: 1, N: 499})
 	is(priority.Protected, "it has reached the end")
 	p.hears(t, 5000, 5000, batchtest.Batch{Base: 500, N: 1})
@@ -105,7 +105,7 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 	// after lets each connection get some answers at a number of bytes per second, and returns how many there are then.
 	after := func(rate func(lanes int) int) int {
 		for range 5 {
-			lanes := ws.mostLanes(bulk)
+			lanes := ws.maxLanes(bulk)
 			for _, f := range ws.fetchers {
 				f.setBehind(false)
 			}
@@ -121,14 +121,14 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 				}
 			}
 		}
-		return ws.mostLanes(bulk)
+		return ws.maxLanes(bulk)
 	}
 	narrowLink := func(lanes int) int { return 3e6 / lanes }
 	smallBuffers := func(int) int { return 100 << 10 * int(time.Second/rtt) }
 	require.Equal(t, farLanes, after(narrowLink), "without zero_loss")
 	ws.SetAnyProtected(true)
-	require.Equal(t, fewLanes, ws.mostLanes(bulk), "before anything is known")
-	require.Equal(t, farLanes, ws.mostLanes(laneKey{broker: 1, level: priority.Protected}))
+	require.Equal(t, fewLanes, ws.maxLanes(bulk), "before anything is known")
+	require.Equal(t, farLanes, ws.maxLanes(laneKey{broker: 1, level: priority.Protected}))
 	require.Equal(t, fewLanes, after(narrowLink))
 	require.Equal(t, wideLanes, after(smallBuffers))
 	require.Equal(t, fewLanes, after(narrowLink))

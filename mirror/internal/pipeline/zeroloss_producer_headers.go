@@ -1,15 +1,15 @@
 package pipeline
 
-// Proceed wakes the pipeline's writer. It is called when the next batch may no longer have to wait for its producer id and sequence to be
-// stored.
-func (p *Pipeline) Proceed() {
+// ResumeWriting wakes the pipeline's writer. With zero_loss, a batch waits until its producer id and sequence are stored on the
+// destination. ResumeWriting is called when that wait may be over.
+func (p *Pipeline) ResumeWriting() {
 	p.mu.Lock()
-	flowing, dst := p.running, p.dst.Broker
-	if flowing {
+	running, dst := p.running, p.dst.Broker
+	if running {
 		p.activate()
 	}
 	p.mu.Unlock()
-	if flowing {
+	if running {
 		p.ws.wakeWriter(p, dst)
 	}
 }

@@ -35,8 +35,8 @@ func (p *Pipeline) Release(runs []zeroloss.LoggedTxn) {
 	}
 }
 
-// SettleLeftover decides which of the unreleased transactions in the [Leftover] are kept, by calling keeps for them. It then updates l.
-// keeps must not call the pipeline.
+// SettleLeftover decides about the transactions in the [Leftover] that are still open or wait for [Pipeline.Release]. A transaction is kept
+// if keeps returns true, and is otherwise discarded. SettleLeftover then updates l. keeps must not call the pipeline.
 func (p *Pipeline) SettleLeftover(l *Leftover, keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -22,21 +22,24 @@ type Log struct {
 }
 
 // Extend appends a batch that is ready for the destination, and returns the base offset that the broker has given the batch. end is the
-// expected end offset of the broker's log. After an error, the caller must write no further batch with the same generation number. The
-// caller must not hold a connection of the pool.
+// expected end offset of the broker's log. The caller must not hold a connection of the pool.
+//
+// The batch's header has a generation number, which identifies the range of the log that the batch belongs to. After an error, the caller
+// must write no further batch with that number.
 func (l Log) Extend(ctx context.Context, end int64, raw protocol.Batch) (base int64, err error) {
 	var appendErr error
 	err = l.Pool.With(ctx, l.Leader.Addr, func(c *kconn.Conn) error {
 		if appendErr == nil {
-			// The pool retries after a broken connection, but a batch must not be sent twice with the same generation number (H2).
+			// The pool retries after a broken connection. But a batch must not be sent twice into one range of the log, that is, with the
+			// same generation number in its header (H2).
 			base, appendErr = SendOne(ctx, c, l.Leader, l.Topic, l.Partition, raw, l.Timeout)
 		}
 		return appendErr
 	})
 	// A lower offset means that the destination has lost the end of its log.
 	lostEnd := base < end
-	// A higher offset means that another batch was appended in between, whose records Lockstep hides from clients. That matters only on a
-	// compacted topic, where the log cleaner could keep a hidden record and remove the visible record with the same key (H1).
+	// A higher offset means that another batch was appended in between. Lockstep hides that batch's records from clients, so they matter
+	// only on a compacted topic. The log cleaner could then keep a hidden record, and remove the visible record with the same key (H1).
 	hiddenBetween := base > end && l.Compacted
 	if err == nil && (lostEnd || hiddenBetween) {
 		err = fmt.Errorf("a batch was appended at offset %d, not %d: another writer is at work, or the destination lost its end", base, end)

@@ -42,7 +42,8 @@ const (
 	// singleFrom is the average batch size from which each batch is fetched with a request of its own. A broker cuts off the last batch of
 	// a response at the size limit, and the bytes of that partial batch are wasted.
 	singleFrom = 80 << 10
-	// batchesPerRange is how many smaller batches a range should contain, within the two size limits below.
+	// batchesPerRange is how many batches one Fetch should return if they are smaller than singleFrom. The Fetch's size stays between
+	// minRangeBytes and maxRangeBytes.
 	batchesPerRange = 16
 	minRangeBytes   = 512 << 10
 	maxRangeBytes   = 1 << 20

@@ -144,9 +144,9 @@ func Adjoins(before, records []byte) bool {
 	return Continues(records, last.NextOffset(), last.PartitionLeaderEpoch())
 }
 
-// Continues reports whether records come from the same log as the earlier records, which end at position with the leader epoch epoch. If a
-// log has that epoch at or beyond position, it also has the same records before position (KIP-101, M33). A broker makes the same check for
-// a Fetch with a LastFetchedEpoch.
+// Continues reports whether records come from the same log as the records that were fetched earlier. The earlier records end at position,
+// and epoch is their last leader epoch. If a log has that epoch at or beyond position, it also has the same records before position
+// (KIP-101, M33). A broker makes the same check for a Fetch with a LastFetchedEpoch.
 func Continues(records []byte, position int64, epoch int32) bool {
 	for b := range txnbuffer.Batches(records) {
 		if b.NextOffset() >= position {

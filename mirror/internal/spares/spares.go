@@ -18,8 +18,8 @@ import (
 // log, and [V, VEnd) are the offsets at which clients see its records.
 type Location struct{ P, V, VEnd int64 }
 
-// ReadFunc is a function that reads spare batches (second copies of records in a compacted log) with one request, from the broker's offset
-// p on. The map's keys are the broker's offsets, and the batches carry the offsets that clients see. A batch that the log cleaner has
+// ReadFunc reads spare batches, which are second copies of records in a compacted log. It sends one request, which begins at the broker's
+// offset p. The map's keys are the broker's offsets, and the batches carry the offsets that clients see. A batch that the log cleaner has
 // removed meanwhile is missing.
 type ReadFunc func(ctx context.Context, p int64) (map[int64]protocol.Batch, error)
 
@@ -67,7 +67,7 @@ func (w *Merger) Add(ctx context.Context, b protocol.Batch, emit func(protocol.B
 // EmitUpTo emits the remaining records below the offset to, which exist only in spare batches.
 func (w *Merger) EmitUpTo(ctx context.Context, to int64, emit func(protocol.Batch) error) error {
 	for w.position < to {
-		end := to // Each step ends with one spare batch, which limits the memory in use.
+		end := to // Each step goes only to the end of the next spare batch, which limits the memory in use.
 		if len(w.locations) > 0 {
 			end = min(end, w.locations[0].VEnd)
 		}
@@ -93,9 +93,7 @@ func (w *Merger) emitNext(ctx context.Context, end int64, emit func(protocol.Bat
 	if len(w.current) == 1 {
 		return w.emitSlice(w.current[0], from, end, emit)
 	}
-	// A record is taken from the batch with the most records that has it, so that few batches need to be split.
-	// +Weaver.step/record record is the offset of one record, with the index of a loaded batch that contains it. It is used to pick one
-	// copy of each record.
+	// If several batches contain a record, the record is taken from the batch with the most records. So few batches need to be split.
 	slices.SortStableFunc(w.current, func(a, b protocol.Batch) int { return cmp.Compare(b.NumRecords(), a.NumRecords()) })
 	type record struct {
 		offset int64

@@ -152,7 +152,8 @@ func (a *Admin) ensureNew(ctx context.Context, w Spec) (*Topic, error) {
 	switch {
 	case partial: // The topic was created without some configs, which Ensure now tries to set.
 		return a.Ensure(ctx, w, have)
-	case len(cs) > len(plan.Alter): // The CreateTopics response has shown for the first time which configs the topic inherits.
+	case len(cs) > len(plan.Alter):
+		// The CreateTopics response has revealed the configs that the topic inherits, so the changes are planned again.
 		return a.configure(ctx, w, d)
 	}
 	return d, nil
@@ -251,8 +252,8 @@ func (a *Admin) grow(ctx context.Context, topic string, n int) error {
 // partitionsTimeout is how long metadata may take to show the partitions that another instance has added.
 const partitionsTimeout = 3 * time.Second
 
-// hasPartitions waits briefly for the topic to have n partitions, and reports whether it has them. The check is needed because
-// INVALID_PARTITIONS can mean either that the partitions already exist, or that a hosted service refuses the count.
+// hasPartitions waits briefly for the topic to have n partitions, and reports whether it has them. It is called after CreatePartitions
+// fails with INVALID_PARTITIONS. That error can mean either that the partitions already exist, or that a hosted service refuses the count.
 func (a *Admin) hasPartitions(ctx context.Context, topic string, n int) bool {
 	ctx, cancel := context.WithTimeout(ctx, partitionsTimeout)
 	defer cancel()
@@ -322,20 +323,20 @@ func allHaveLeaders(ps kadm.PartitionDetails) bool {
 const servingTimeout = 10 * time.Second
 
 // awaitServing waits until the leaders of a new topic serve requests for its partitions. Metadata shows the leaders at once, but a broker
-// needs some milliseconds to set up each partition. A short wait is worthwhile, because partitions that begin mirroring together share
-// their ledger writes. After servingTimeout, the remaining partitions retry by themselves.
+// needs some milliseconds to set up each partition. The wait lets all partitions begin mirroring together, so that their ledger writes can
+// be batched. A partition that isn't served after servingTimeout retries by itself later.
 func awaitServing(ctx context.Context, p *ask.Snapshot, topic string) {
 	ctx, cancel := context.WithTimeout(ctx, servingTimeout)
 	defer cancel()
-	for left, pauses := p.Keys(topic), backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {
-		ends := p.Offsets(ctx, logread.HighWatermark, left)
-		left = slices.DeleteFunc(left, func(k partkey.Key) bool {
+	for waiting, pauses := p.Keys(topic), backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {
+		ends := p.Offsets(ctx, logread.HighWatermark, waiting)
+		waiting = slices.DeleteFunc(waiting, func(k partkey.Key) bool {
 			err := ends.Of(topic, k.Partition).Err
 			return !errors.Is(err, kerr.NotLeaderForPartition) &&
 				!errors.Is(err, kerr.UnknownTopicOrPartition) &&
 				!errors.Is(err, kerr.LeaderNotAvailable)
 		})
-		if len(left) == 0 || !pauses.Sleep(ctx) {
+		if len(waiting) == 0 || !pauses.Sleep(ctx) {
 			return
 		}
 	}

@@ -157,13 +157,14 @@ func (rs ResourceType) alterEach(
 			byKey[key][topic] = one
 		}
 	}
-	// The reverse order lowers min.compaction.lag.ms before max.compaction.lag.ms. Brokers refuse a maximum that is below the minimum.
+	// The keys are altered in reverse alphabetical order, so that min.compaction.lag.ms is lowered before max.compaction.lag.ms. Brokers
+	// refuse a maximum that is below the minimum.
 	for _, key := range slices.Backward(slices.Sorted(maps.Keys(byKey))) {
-		no, err := rs.alterAll(ctx, cl, byKey[key], validateOnly)
+		refusals, err := rs.alterAll(ctx, cl, byKey[key], validateOnly)
 		if err != nil {
 			return nil, err
 		}
-		for topic, why := range no {
+		for topic, why := range refusals {
 			if refused[topic] == nil {
 				refused[topic] = map[string]error{}
 			}
@@ -185,7 +186,7 @@ func (rs ResourceType) alterAll(
 	validateOnly bool,
 ) (map[string]error, error) {
 	refused := map[string]error{}
-	// A controller accepts at most 10,000 changes in one request.
+	// The resources are sent in chunks, because a controller accepts at most 10,000 changes in one request.
 	for topics := range slices.Chunk(slices.Sorted(maps.Keys(plans)), 500) {
 		req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		req.ValidateOnly = validateOnly
@@ -245,13 +246,13 @@ func (rs ResourceType) awaitPropagation(ctx context.Context, cl *kgo.Client, pla
 	var wg sync.WaitGroup
 	for _, b := range cl.DiscoveredBrokers() {
 		wg.Go(func() {
-			left := slices.Sorted(maps.Keys(plans))
+			waiting := slices.Sorted(maps.Keys(plans))
 			for pauses := backoff.New(5*time.Millisecond, 200*time.Millisecond); ; {
-				found, err := rs.Describe(ctx, b, left, slices.Collect(maps.Keys(keys))...)
-				left = slices.DeleteFunc(left, func(topic string) bool {
+				found, err := rs.Describe(ctx, b, waiting, slices.Collect(maps.Keys(keys))...)
+				waiting = slices.DeleteFunc(waiting, func(topic string) bool {
 					return found[topic].Err != nil || plans[topic].IsApplied(found[topic].Configs)
 				})
-				if err != nil || len(left) == 0 || !pauses.Sleep(ctx) {
+				if err != nil || len(waiting) == 0 || !pauses.Sleep(ctx) {
 					return
 				}
 			}

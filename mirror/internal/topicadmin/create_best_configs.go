@@ -30,11 +30,11 @@ func CreateWithBest(ctx context.Context, adm *kadm.Client, topic string, partiti
 		return err
 	}
 	best := map[string]*string{}
-	taken := map[string]*string{}
+	accepted := map[string]*string{}
 	for _, c := range choices {
 		best[c.Key] = &c.Values[0]
 		if c.Needed {
-			taken[c.Key] = &c.Values[len(c.Values)-1]
+			accepted[c.Key] = &c.Values[len(c.Values)-1]
 		}
 	}
 	if err := create(best); !RefusedConfig(err) {
@@ -42,17 +42,17 @@ func CreateWithBest(ctx context.Context, adm *kadm.Client, topic string, partiti
 	}
 	for _, c := range choices {
 		for _, v := range c.Values {
-			try := maps.Clone(taken)
+			try := maps.Clone(accepted)
 			try[c.Key] = &v
 			rs, err := adm.ValidateCreateTopics(ctx, partitions, rf, try, topic)
 			err = cmp.Or(err, rs.Error())
 			if err == nil {
-				taken = try
+				accepted = try
 				break
 			} else if !RefusedConfig(err) {
 				return err
 			}
 		}
 	}
-	return create(taken)
+	return create(accepted)
 }

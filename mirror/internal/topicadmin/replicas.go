@@ -20,12 +20,12 @@ func Replicas(ps kadm.PartitionDetails) (least int) {
 	return least
 }
 
-// replicasFor chooses a new topic's replication factor. It takes the source's factor, or else the highest that the destination accepts, but
-// never less than the destination's default. request is the value to send in CreateTopics. n is the resulting number of replicas, or 0 if
-// unknown.
+// replicasFor chooses a new topic's replication factor, unless the Admin has a fixed one. It takes the source's factor, or else the highest
+// that the destination accepts, but never less than the destination's default. request is the value to send in CreateTopics. n is the
+// resulting number of replicas, or 0 if unknown.
 //
-// replicasFor lets the controller validate the factor instead of counting brokers. A broker that is only down can still get a replica, and
-// a policy may set its own limits.
+// replicasFor lets the controller validate each factor, because the number of running brokers is not a reliable limit. A broker that is
+// down can still get a replica, and a policy may set its own limits.
 func (a *Admin) replicasFor(ctx context.Context, w Spec) (request int16, n int, err error) {
 	if a.rf > 0 || w.Replicas <= 1 {
 		return a.rf, max(int(a.rf), 0), nil

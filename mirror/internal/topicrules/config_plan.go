@@ -17,8 +17,8 @@ type Facts struct {
 	// HiddenBytes is added to retention.bytes to make room for hidden records, and is rounded up to whole segments. Brokers count hidden
 	// records towards the limit, and would otherwise delete visible records too early (M6).
 	HiddenBytes int64
-	// CleanerPaused is true while the mirroring of a partition has turned the log cleaner off for the topic. The plan then leaves the
-	// [CleanerPauseKeys] unchanged, because that partition restores them itself.
+	// CleanerPaused is true while Lockstep has turned the topic's log cleaner off to rewrite a partition's records. The plan then leaves
+	// the [CleanerPauseKeys] unchanged, because the code that mirrors the partition restores them.
 	CleanerPaused bool
 	// Filling is true while a partition still has to delete the empty records of its fill.
 	Filling bool
@@ -53,7 +53,8 @@ func (f Facts) Plan() Plan {
 		}
 	}
 	p := PlanChanges(f.Topic, want, set)
-	delete(p.Set, RemoteStorage) // If the key were listed as set by Lockstep, an earlier release would try to delete it.
+	// The key is never listed as set by Lockstep, because an earlier Lockstep release would then try to delete the config.
+	delete(p.Set, RemoteStorage)
 	f.couplePolicyAndRetention(p, want)
 	for _, k := range CleanerPauseKeys() {
 		if v, ours := f.Set[k]; ours && f.CleanerPaused {
@@ -80,9 +81,9 @@ func (f Facts) HasFillPolicy() bool {
 // onlyCompacted reports whether the cleanup policy is compact without delete. Brokers refuse DeleteRecords on such a topic.
 func (c Configs) onlyCompacted() bool { return c.Compacted() && !c.deletes() }
 
-// allowFill adds delete to the cleanup policy of a compacted topic during a fill. Under that policy, retention would delete records from
-// the topic's other partitions. So one config change turns retention off before the next adds delete. After the fill, retention is restored
-// only once delete has been removed.
+// allowFill adds delete to the cleanup policy of a compacted topic during a fill. With delete in the policy, retention would delete records
+// from the topic's other partitions. So retention is turned off first, and a later config change adds delete. After the fill, delete is
+// removed first, and a later change restores retention.
 func (f Facts) allowFill(want map[string]string) {
 	switch {
 	case !f.Source.onlyCompacted():
@@ -99,7 +100,7 @@ func (f Facts) allowFill(want map[string]string) {
 }
 
 // couplePolicyAndRetention makes p set the cleanup policy and the retention together, on a compacted topic that may be filled. Otherwise
-// one instance could add delete while another restores a retention limit, and the topic would end up with both.
+// one instance could add delete to the policy while another instance restores a retention limit. The brokers would then delete records.
 func (f Facts) couplePolicyAndRetention(p Plan, want map[string]string) {
 	if !f.Rules.Fills || !f.Source.onlyCompacted() {
 		return
@@ -117,8 +118,8 @@ func (f Facts) couplePolicyAndRetention(p Plan, want map[string]string) {
 	}
 }
 
-// Optional returns the config keys whose change may be refused without preventing the topic from being mirrored. The keys are in the order
-// in which they are tried.
+// Optional returns the config keys that the destination may refuse to change. The topic is mirrored despite such a refusal. The keys are in
+// the order in which they are tried.
 func (f Facts) Optional() []string {
 	implied := f.Implied()
 	own, _ := f.Source.Split()
@@ -128,7 +129,7 @@ func (f Facts) Optional() []string {
 	return append(slices.Sorted(maps.Keys(own)), implied...)
 }
 
-// Implied returns the optional keys that are derived from the source's broker defaults, replicas or tiered storage.
+// Implied returns those keys of [Facts.Optional] that Lockstep derives from the source's broker defaults, replicas or tiered storage.
 func (f Facts) Implied() []string {
 	return slices.Concat(Inherited(f.Source, f.Rules.Filter), f.tierKeys(), []string{minInSync})
 }
@@ -194,13 +195,14 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 	switch key {
 	case "cleanup.policy":
 		if src.Value != have.Value && !f.HasFillPolicy() {
-			// The policy stays as it is. Compaction is only safe if visible records are rewritten after any hidden records, and Lockstep
-			// can do that only while it mirrors the partition (H1).
+			// The policy stays as it is. Compaction could keep a hidden record in place of a visible record with the same key. Lockstep
+			// prevents that by rewriting the visible record, but can do so only while it mirrors the partition (H1).
 			return have, true
 		}
 	case "retention.bytes":
 		keep := number(src.Value)
-		// During mirroring, the limit is the source's limit plus room for hidden records. A value that can't be such a sum stays unchanged.
+		// During mirroring, Lockstep sets the limit to the source's limit plus room for hidden records. The next cases leave the limit
+		// unchanged if Lockstep can't have computed it that way.
 		room := number(have.Value) - number(src.Value)
 		switch {
 		case !have.Dynamic || room < 0:
@@ -208,8 +210,8 @@ func (f Facts) afterFailover(key string, have Entry) (Entry, bool) {
 		case room > 0 && keep <= 0:
 			return have, true // Lockstep adds room only to a positive limit, so somebody else has set this value.
 		}
-		// The room was rounded up by at most one segment, which is subtracted now. The remaining room stays, because hidden records still
-		// count towards the limit after the failover.
+		// The room for hidden records was rounded up to whole segments, so one segment is subtracted now. The rest of the room stays,
+		// because hidden records still count towards the limit after the failover.
 		room -= max(f.Source.Int("segment.bytes"), 1)
 		if room > 0 {
 			return Entry{strconv.FormatInt(keep+room, 10), true}, true
@@ -262,11 +264,11 @@ func Join(own, inherited map[string]string) Configs {
 	return c
 }
 
-// AdoptedAtFailback returns the configs that are treated as set by Lockstep when a failback turns this cluster, the former source, into the
-// copy. These are the configs that the earlier mirror copied from this cluster. If somebody has removed such a config on the other cluster,
-// Lockstep then removes it on this cluster too.
+// AdoptedAtFailback returns the configs that Lockstep takes charge of when a failback turns this cluster, the former source, into the copy.
+// These are the configs that were copied from this cluster before the failover. They are treated as set by Lockstep. So if somebody has
+// removed one of them on the other cluster, Lockstep removes it on this cluster too.
 //
-// have is the topic's configs on this cluster. theirs has the values that the earlier mirror set on the other cluster.
+// have is the topic's configs on this cluster. theirs has the values that Lockstep set on the other cluster before the failover.
 func AdoptedAtFailback(have Configs, theirs map[string]string, f ConfigFilter) map[string]string {
 	out := map[string]string{}
 	for k, v := range theirs {
@@ -293,8 +295,9 @@ func CleanerPauseKeys() []string {
 // CleanerPauseConfigs returns the alternative sets of configs that keep the log cleaner from compacting a topic, in the order in which they
 // are tried.
 //
-// The first set uses a dirty ratio of 1, which is never exceeded, and which only max.compaction.lag.ms can override. Hosted clusters refuse
-// or ignore the ratio. So the second set makes every record too young for compaction, whatever its timestamp.
+// The first set uses a dirty ratio of 1, which a log never exceeds. It also disables max.compaction.lag.ms, the only config that overrides
+// the ratio. Hosted clusters refuse or ignore the ratio. So the second set makes every record too young for compaction, whatever its
+// timestamp.
 func CleanerPauseConfigs() []map[string]string {
 	forever := strconv.FormatInt(math.MaxInt64, 10)
 	return []map[string]string{

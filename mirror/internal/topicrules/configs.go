@@ -53,8 +53,8 @@ var neverSynced = map[string]bool{
 // the brokers' writes would bypass Lockstep.
 const deadLetterKey = "errors.deadletterqueue.group.enable"
 
-// neverSync reports whether a config is exempt from plain copying. That applies to the keys in neverSynced, and to the configs of tiered
-// storage, which tiered.go handles.
+// neverSync reports whether a config's value must not simply be copied from the source. That applies to the keys in neverSynced, and to the
+// configs of tiered storage, which tiered.go handles.
 func neverSync(key string) bool {
 	return neverSynced[key] || strings.HasPrefix(key, "remote.") || strings.HasPrefix(key, "local.")
 }
@@ -86,8 +86,8 @@ func (f ConfigFilter) Selects(key string) bool {
 // Rules holds the settings of a mirror that affect the configs of its destination topics, such as which configs are copied from the source.
 type Rules struct {
 	Filter ConfigFilter
-	// MinLag is the lowest min.compaction.lag.ms for a compacted topic. It gives Lockstep time to rewrite visible records before the log
-	// cleaner can drop them in favour of a later hidden record (H1).
+	// MinLag is the lowest min.compaction.lag.ms for a compacted topic. The log cleaner could otherwise keep a hidden record, and drop an
+	// earlier visible record with the same key. The lag gives Lockstep time to write the visible record again (H1).
 	MinLag time.Duration
 	Fills  bool // new partitions are filled before they are mirrored
 }
@@ -116,7 +116,7 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	if RaisedSegmentNotice(src, rules.Filter) != "" {
 		want["segment.bytes"] = strconv.Itoa(MinSegmentBytes)
 	}
-	// An empty policy is copied too. It means that the topic is neither deleted from nor compacted.
+	// An empty policy is copied too. It means that the brokers apply neither retention nor compaction.
 	if p, ok := src["cleanup.policy"]; ok {
 		want["cleanup.policy"] = p.Value
 	}
@@ -131,8 +131,8 @@ func Wanted(src, known Configs, rules Rules) map[string]string {
 	}
 	if n := src.Int("max.message.bytes"); n > 0 {
 		if src.Compacted() {
-			// A batch with holes is rewritten with an extra header in each record, so the batch can grow. The increase is capped, because
-			// the source may itself be a copy whose limit was already raised.
+			// On a compacted topic, the mirror rewrites a batch that has holes, and adds a header to each record. So the limit is raised to
+			// fit the larger batch. The increase is capped, because the source may itself be a copy whose limit was already raised.
 			n = max(n, min(2*n+1<<20, maxRaisedMessageBytes))
 		}
 		want["max.message.bytes"] = strconv.FormatInt(max(n, known.Int("max.message.bytes")), 10)
@@ -196,8 +196,8 @@ func (p Plan) IsApplied(have Configs) bool {
 }
 
 // PlanChanges returns the changes that turn a topic's configs, have, into the wanted configs. set has the values that Lockstep has set
-// earlier. A config in set is deleted when it is no longer wanted, unless an operator has changed its value since. If a wanted value is
-// already set on the topic, as on a former source, the value is treated as set by Lockstep.
+// earlier. A config in set is deleted when it is no longer wanted, unless an operator has changed its value since. A wanted value may
+// already be set on the topic, for example on a former source. That value is then treated as set by Lockstep.
 func PlanChanges(have Configs, want, set map[string]string) Plan {
 	p := Plan{Alter: map[string]string{}, Set: map[string]string{}}
 	for k, v := range want {

@@ -90,7 +90,8 @@ func WithDrills(f *TopicFilter, running func(name string) bool) *TopicFilter {
 }
 
 // Within returns a filter that is limited to one wave of a mirror, or to the topics that are in no wave. has reports whether a topic
-// belongs to that part of the mirror. The other topics are not treated as excluded, because an excluded topic would be failed over.
+// belongs to that part of the mirror. The other topics are not selected, but [TopicFilter.Excluded] doesn't report them, because an
+// excluded topic would be failed over.
 func Within(f *TopicFilter, has func(name string) bool) *TopicFilter {
 	part := *f
 	part.within = has

@@ -18,7 +18,7 @@ type UnmatchedInclude struct {
 }
 
 // UnmatchedIncludes returns the include expressions that match none of the names.
-func UnmatchedIncludes(f *TopicFilter, names []string) (idle []UnmatchedInclude) {
+func UnmatchedIncludes(f *TopicFilter, names []string) (unmatched []UnmatchedInclude) {
 	for i, x := range Includes(f) {
 		if slices.ContainsFunc(names, f.include[i].MatchString) {
 			continue
@@ -26,16 +26,16 @@ func UnmatchedIncludes(f *TopicFilter, names []string) (idle []UnmatchedInclude)
 		found := UnmatchedInclude{Expression: x}
 		word := longestWord(x)
 		for _, name := range names {
-			// Only an application's topic that no expression includes or excludes can have been missed through a typing error.
+			// A topic can be suggested only if it is an application's topic, and no expression includes or excludes it.
 			overlooked := !systopic.Is(name, false) && !Matches(f.include, name) && !f.Excluded(name)
 			first := found.Like == "" || name < found.Like // Of several candidates, the first by name is suggested.
 			if overlooked && first && nearlyOccursIn(word, name) {
 				found.Like = name
 			}
 		}
-		idle = append(idle, found)
+		unmatched = append(unmatched, found)
 	}
-	return idle
+	return unmatched
 }
 
 // nearlyOccursIn reports whether word occurs in name, allowing for one or two typing errors. A short word never matches, because it would

@@ -65,9 +65,9 @@ type Destination struct {
 	Set      map[string]string // the values that Lockstep has set on the topic
 }
 
-// OmitRedundant removes from want the configs that the source only inherits and that need not be set on the destination. A config need not
-// be set if the destination inherits the same value. Nor need it be set if an operator has given the topic a value that keeps at least as
-// much data.
+// OmitRedundant removes unnecessary configs from want. It considers only the configs that the source's topic inherits from its brokers.
+// Such a config is unnecessary if the destination's topic inherits the same value. It is also unnecessary if an operator has set a value on
+// the destination's topic that keeps at least as much data.
 func (d Destination) OmitRedundant(want map[string]string, src Configs) {
 	for _, g := range limitConfigs(src) {
 		v, wanted := want[g.key]
@@ -96,13 +96,13 @@ func (d Destination) OmitRedundant(want map[string]string, src Configs) {
 // or configs.exclude. dst is nil if the destination's values are unknown.
 func ExclusionWarnings(src, dst Configs, f ConfigFilter) (texts []string) {
 	for _, g := range limitConfigs(src) {
-		there, here := src[g.key].Value, dst[g.key].Value
+		srcValue, dstValue := src[g.key].Value, dst[g.key].Value
 		switch {
 		case f.isCopied(g.key):
-			continue // The key is copied, so no difference will last.
-		case there == "" || there == here:
+			continue // The key is copied, so any difference between the clusters is temporary.
+		case srcValue == "" || srcValue == dstValue:
 			continue // The source has no such config, or both clusters have the same value.
-		case dst != nil && here == "":
+		case dst != nil && dstValue == "":
 			continue // The destination's configs are known, and don't contain the key.
 		}
 
@@ -111,8 +111,8 @@ func ExclusionWarnings(src, dst Configs, f ConfigFilter) (texts []string) {
 			by = "configs.exclude"
 		}
 		text := fmt.Sprintf("%s is %s on the source and %s on the destination, because %s leaves it out",
-			g.key, formatValue(there), formatValue(here), by)
-		if g.risk != "" && parseLimit(here) < parseLimit(there) {
+			g.key, formatValue(srcValue), formatValue(dstValue), by)
+		if g.risk != "" && parseLimit(dstValue) < parseLimit(srcValue) {
 			text += ": " + g.risk
 		}
 		texts = append(texts, text)

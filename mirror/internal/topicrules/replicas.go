@@ -11,16 +11,16 @@ type Replicas struct {
 	Configured          bool // the mirror's replication_factor is set
 }
 
-// cappedMinInSync returns the source's min.insync.replicas, lowered to fit the copy's replication factor. If the source stays writable with
-// one replica down, the result lets a copy with fewer replicas do so too.
+// cappedMinInSync returns the source's min.insync.replicas, lowered to fit the copy's replication factor. If the source's topic stays
+// writable with one replica down, the result keeps a copy with fewer replicas writable in that case too.
 func (f Facts) cappedMinInSync() int64 {
 	n := f.Source.Int(minInSync)
-	there := int64(f.Replicas.Source)
-	here := int64(f.Replicas.Destination)
-	if here < there && n < there {
-		return min(n, max(here-1, 1))
+	srcReplicas := int64(f.Replicas.Source)
+	dstReplicas := int64(f.Replicas.Destination)
+	if dstReplicas < srcReplicas && n < srcReplicas {
+		return min(n, max(dstReplicas-1, 1))
 	}
-	return min(n, here)
+	return min(n, dstReplicas)
 }
 
 // minInSync returns the min.insync.replicas to set on the copy, or 0 to leave the config unchanged. A value that an operator has set takes
@@ -63,8 +63,8 @@ func (f Facts) ReplicationWarnings() []string {
 		return nil
 	}
 	text := fmt.Sprintf("the replication factor is %d on the source and %d on the destination", r.Source, r.Destination)
-	if there := f.Source.Int(minInSync); f.cappedMinInSync() < there {
-		text += fmt.Sprintf(", which is too few for its min.insync.replicas of %d", there)
+	if srcMinInSync := f.Source.Int(minInSync); f.cappedMinInSync() < srcMinInSync {
+		text += fmt.Sprintf(", which is too few for its min.insync.replicas of %d", srcMinInSync)
 	}
 	return []string{text +
 		", so the copy is less safe: add replicas with kafka-reassign-partitions.sh once the destination has the brokers, " +

@@ -36,8 +36,8 @@ func (f Facts) tierKeys() (keys []string) {
 	for _, k := range tierConfigs() {
 		_, listed := f.Defaults[k]
 		// If the destination's defaults are unknown, every key is assumed to be supported.
-		knownHere := listed || len(f.Defaults) == 0
-		if knownHere && f.Source[k].Value != "" && f.Rules.Filter.Selects(k) {
+		supported := listed || len(f.Defaults) == 0
+		if supported && f.Source[k].Value != "" && f.Rules.Filter.Selects(k) {
 			keys = append(keys, k)
 		}
 	}
@@ -47,9 +47,9 @@ func (f Facts) tierKeys() (keys []string) {
 // addTierConfigs adds the source's configs of tiered storage to want. If the source only inherits a value, a value that an operator has set
 // on the copy takes precedence.
 //
-// Lockstep never turns tiering off. So if the source isn't tiered, the keys are removed from set, which keeps them from being deleted.
-// Turning tiering off would delete the remote records. Also, a former source still needs tiering during a failback from a cluster without
-// tiered storage.
+// set lists the configs that Lockstep has set, and that it deletes when they are no longer wanted. If the source isn't tiered, the keys of
+// tiered storage are removed from set, so that Lockstep never turns tiering off. Turning it off would delete the remote records. Also, a
+// former source still needs tiering during a failback from a cluster without tiered storage.
 func (f Facts) addTierConfigs(want, set map[string]string) {
 	for _, k := range tierConfigs() {
 		if k == RemoteStorage || !f.copiesTiering() {
@@ -67,16 +67,16 @@ func (f Facts) addTierConfigs(want, set map[string]string) {
 	}
 	// Brokers refuse a total retention that is below the local retention. So if the wanted retention is below the copy's local retention,
 	// the local retention is reset.
-	for _, whole := range []string{"retention.bytes", "retention.ms"} {
-		local := f.Topic["local."+whole].Value
-		_, follows := want["local."+whole]
+	for _, total := range []string{"retention.bytes", "retention.ms"} {
+		local := f.Topic["local."+total].Value
+		_, copied := want["local."+total]
 		switch {
-		case follows:
+		case copied:
 			// The source's local retention is copied too, and that fits the source's retention.
 		case !f.Topic.Tiered() || local == "" || local == sameAsTotalRetention:
 			// The topic has no local retention of its own.
-		case parseLimit(want[whole]) < parseLimit(local):
-			want["local."+whole] = sameAsTotalRetention
+		case parseLimit(want[total]) < parseLimit(local):
+			want["local."+total] = sameAsTotalRetention
 		}
 	}
 }

@@ -5,9 +5,9 @@ import (
 	"strconv"
 )
 
-// These configs limit the timestamps that a topic accepts. Kafka 3.6 split the legacy key into two keys, and Kafka 4 removed the legacy
-// key. If a topic keeps the legacy key through that upgrade, brokers can refuse every change of its configs until the key is deleted
-// (KAFKA-19851). So Lockstep sets the legacy key only if the brokers don't support the two newer keys.
+// These configs limit the timestamps that a topic accepts. Kafka 3.6 split the legacy key, message.timestamp.difference.max.ms, into two
+// keys, and Kafka 4 removed it. If a topic keeps the legacy key through that upgrade, brokers can refuse every change of its configs until
+// the key is deleted (KAFKA-19851). So Lockstep sets the legacy key only if the brokers don't support the two newer keys.
 const (
 	legacyBound = "message.timestamp.difference.max.ms"
 	boundBefore = "message.timestamp.before.max.ms"
@@ -20,8 +20,9 @@ func (c Configs) hasSplitBounds() bool {
 	return known
 }
 
-// unbounded returns the value with which the two newer keys allow any timestamp. Kafka 3 treats math.MaxInt64 as "not set", and then uses
-// the legacy key (LogConfig.getMessageTimestampBeforeMaxMs). So if the legacy key sets a bound, the result is one less than math.MaxInt64.
+// unbounded returns the value with which boundBefore and boundAfter allow any timestamp. That is normally math.MaxInt64. But Kafka 3 treats
+// math.MaxInt64 as "not set", and then uses legacyBound (LogConfig.getMessageTimestampBeforeMaxMs). So if legacyBound sets a limit, the
+// result is one less.
 func (d Destination) unbounded() string {
 	if min(parseLimit(d.Topic[legacyBound].Value), parseLimit(d.Defaults[legacyBound].Value)) < math.MaxInt64 {
 		return strconv.FormatInt(math.MaxInt64-1, 10)
@@ -29,8 +30,9 @@ func (d Destination) unbounded() string {
 	return strconv.FormatInt(math.MaxInt64, 10)
 }
 
-// replaceLegacyBound replaces the legacy key with the two newer keys on a mirrored topic, if the brokers support them. The legacy key is
-// deleted even if an operator has set it, because mirroring overrides every bound, and Kafka 4 doesn't show the key's value.
+// replaceLegacyBound replaces legacyBound with boundBefore and boundAfter on a mirrored topic, if the brokers support those two keys.
+// legacyBound is deleted even if an operator has set it. Mirroring overrides every timestamp limit anyway, and Kafka 4 doesn't show the
+// key's value.
 func (d Destination) replaceLegacyBound(want, set map[string]string) {
 	if !d.Defaults.hasSplitBounds() {
 		return

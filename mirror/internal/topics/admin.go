@@ -26,20 +26,20 @@ func refuse(reason, format string, args ...any) error {
 	return &topicError{reason: reason, err: problem.Errorf(format, args...)}
 }
 
-// Select returns the source's topics that the mirror selects. left gives the reason for each topic that matches topics.include but is not
-// selected.
-func (s *Syncer) Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, left map[string]string) {
+// Select returns the source's topics that the mirror selects. skipped gives the reason for each topic that matches topics.include but is
+// not selected.
+func (s *Syncer) Select(all kadm.TopicDetails) (found map[string]kadm.TopicDetail, skipped map[string]string) {
 	found = map[string]kadm.TopicDetail{}
-	left = map[string]string{}
+	skipped = map[string]string{}
 	for name, t := range all {
 		switch ok, why := s.o.Filter.Select(name, t.IsInternal); {
 		case ok:
 			found[name] = t
 		case why != "":
-			left[name] = why
+			skipped[name] = why
 		}
 	}
-	return found, left
+	return found, skipped
 }
 
 // Selects reports whether the mirror is meant to copy a topic of the source.

@@ -65,8 +65,8 @@ func (s *Syncer) decideBeginOffsets(ctx context.Context, l *Snapshot) error {
 		if s.begin.seen.IsZero() {
 			s.begin.seen = time.Now()
 		}
-		// The starting offsets are stored in other ledger partitions. It is enough to wait until they have been read, because each mirrored
-		// partition looks up its own offset later.
+		// The starting offsets are stored in other ledger partitions, which this instance may not have read yet. So wait until it has.
+		// Waiting is enough, because each partition looks up its own offset when its mirroring begins.
 		if _, read := view.SyncedSince(s.begin.seen); !read {
 			return ErrPending
 		}
@@ -99,7 +99,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 	view := s.local.View
 	self := s.local.Instance.ClusterID()
 	// The source's own ledger, if there is one, shows which topics the source has mirrored from this cluster.
-	returned := map[string]bool{}
+	mirroredFromLocal := map[string]bool{}
 	failedOver := false
 	if followed, _ := s.sourceLedger.Followed(); followed != nil {
 		theirs, err := s.sourceLedger.Sync(ctx, followed, l.Listed)
@@ -108,7 +108,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 		}
 		theirs.Each(func(e *ledger.Partition) {
 			if r := e.Record; r != nil && r.SourceCluster == self {
-				returned[e.Topic] = true
+				mirroredFromLocal[e.Topic] = true
 				failedOver = failedOver || (r.State == epoch.StateStopped && !ledger.IsDrillTopic(e.Topic))
 			}
 		})
@@ -130,7 +130,7 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 			// The source reports an error for the topic, or topics.begin_at can't apply to it. So the topic is copied in full.
 		case before.Match(name), view.HasTopic(name):
 			// The mirror has selected the topic before, or the topic is already in the ledger, so its starting offsets are already decided.
-		case returned[name]:
+		case mirroredFromLocal[name]:
 			// The source has mirrored the topic from this cluster. So this is a failback, which must not skip any record.
 		case l.Unproxied[name]:
 			// The source's topic is itself a copy, and is read directly from the brokers. The brokers' offsets differ from the offsets that
@@ -144,8 +144,9 @@ func (s *Syncer) newlySelected(ctx context.Context, l *Snapshot, was beginnote.S
 
 // storeBeginOffsets queries the source for the offsets at which the copies of the named topics begin, and stores the offsets in the ledger.
 //
-// A starting offset is below the last stable offset, so an open transaction is copied in full. It is at least one offset below, so that the
-// copy isn't empty. An empty copy has no leader epoch, and a failback could then not verify that the copy continues the source's log.
+// A starting offset is never above the last stable offset, so an open transaction is copied in full. It is even at least one offset lower,
+// so that the copy isn't empty. An empty copy has no leader epoch, and a failback needs one to verify that the copy continues the source's
+// log.
 func (s *Syncer) storeBeginOffsets(ctx context.Context, l *Snapshot, names []string) error {
 	if len(names) == 0 {
 		return nil
@@ -201,15 +202,15 @@ func (s *Syncer) ensureBeginOffsets(ctx context.Context, t *Topic, began bool) e
 		return s.begin.err
 	}
 
-	// A failback needs the offsets at which the source's copy began. Otherwise the failback would treat the skipped records as deleted, and
-	// delete them on this cluster too. This may be a failback if the topic already exists on this cluster, or if a partition still awaits
-	// log alignment.
-	returns := t.takenOver != nil
+	// In a failback, the source's topic is a copy that may have skipped old records because of topics.begin_at. The mirror needs that
+	// copy's starting offsets. Otherwise it would treat the skipped records as deleted, and delete them on this cluster too. This may be a
+	// failback if the topic already exists on this cluster, or if a partition still awaits log alignment.
+	maybeFailback := t.takenOver != nil
 	view.EachOf(name, func(e *ledger.Partition) {
-		returns = returns || awaitsAlignment(e)
+		maybeFailback = maybeFailback || awaitsAlignment(e)
 	})
 	followed, _ := s.sourceLedger.Followed()
-	if !returns || followed == nil {
+	if !maybeFailback || followed == nil {
 		return nil
 	}
 	theirs, err := s.sourceLedger.Sync(ctx, followed, time.Time{})

@@ -23,21 +23,21 @@ import (
 // [topicrules.Facts] computes a topic's configs. This file applies them at each sync, and once more at a planned failover.
 // configs_restore.go applies them after a failover.
 
-// configSync is the outcome of syncing one topic's configs: which of Lockstep's values were already in force, and which had to be set. The
-// next sync uses it to detect that somebody else has reverted those values.
+// configSync is the outcome of one pass that gives a destination topic the configs that mirroring needs. It lists the values that were
+// already in force, and those that Lockstep had to set. The next pass uses it to detect that somebody else has reverted those values.
 type configSync struct {
 	at     time.Time          // when the sync began to apply the configs for mirroring; zero if it didn't apply them
 	source topicrules.Configs // the source's configs from which the destination's were computed
 
-	// found has Lockstep's values that were already in force. altered has the values that the sync set.
+	// found has the values that Lockstep had set earlier, and that were still in force. altered has the values that this sync set.
 	found, altered map[string]string
 	revertedAt     time.Time // when a sync last found that somebody had reverted one of Lockstep's values
 	reverted       string
 }
 
 const (
-	// RevertTTL is how long a topic is treated as contested after somebody has reverted its configs. It covers several reconciliations of a
-	// tool such as Strimzi's Topic Operator, which runs every two minutes.
+	// RevertTTL is how long Lockstep warns about a topic and checks its configs closely, after somebody has reverted configs that Lockstep
+	// had set. It covers several reconciliations of a tool such as Strimzi's Topic Operator, which runs every two minutes.
 	RevertTTL = 10 * time.Minute
 	// PropagationTime is how long a changed config may take to reach a broker.
 	PropagationTime = 5 * time.Second
@@ -62,9 +62,9 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 	view := s.local.View
 	last := s.lastConfigSync(name)
 	t.configSync = configSync{revertedAt: last.revertedAt, reverted: last.reverted}
-	fit := t.configSync
-	fit.at = time.Now()
-	fit.source = topicrules.Relevant(src)
+	outcome := t.configSync
+	outcome.at = time.Now()
+	outcome.source = topicrules.Relevant(src)
 	facts := topicrules.Facts{
 		Source: src, Rules: s.o.Rules,
 		Destination: topicrules.Destination{Defaults: known, Set: view.TopicConfigs(name)},
@@ -84,13 +84,14 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 
 	plan := func(now topicrules.Configs, replicas int) (_ topicrules.Plan, err error) {
 		if now != nil && s.AllStopped(name) { // The topic has failed over in the meantime, and may already have the source's configs.
-			fit.at = time.Time{}
+			outcome.at = time.Time{}
 			return topicrules.Plan{}, nil
 		}
 		facts.Topic = now
 		facts.Replicas.Destination = replicas
 		facts.CleanerPaused = cleanerPaused(view, name)
-		// The stored values are used even if began is false, because this or another instance may have created the topic a moment ago.
+		// The ledger stores the config values that Lockstep has set. They are used for any existing topic, even if began is false, because
+		// an instance may have created the topic a moment ago.
 		var stored map[string]string
 		if now != nil {
 			stored = view.TopicConfigs(name)
@@ -108,16 +109,16 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 			s.RequestSync() // the next sync restores the retention
 		}
 		p := facts.Plan()
-		fit.detectReverts(last, now, p, note != nil && !note.Restored)
+		outcome.detectReverts(last, now, p, note != nil && !note.Restored)
 		// Before the topic is changed, the ledger must contain the values that will be set, and the values that a failover must restore.
 		if now == nil || !maps.Equal(p.Set, stored) {
 			if err := s.local.Writer.PutTopicConfigs(ctx, name, p.Set); err != nil {
 				return p, err
 			}
 		}
-		if note == nil || note.Restored || !maps.Equal(topicrules.Join(note.Own, note.Inherited), fit.source) {
+		if note == nil || note.Restored || !maps.Equal(topicrules.Join(note.Own, note.Inherited), outcome.source) {
 			note = &confignote.Topic{}
-			note.Own, note.Inherited = fit.source.Split()
+			note.Own, note.Inherited = outcome.source.Split()
 			return p, s.local.Writer.PutNotes(ctx, confignote.TopicNote.New(name, *note))
 		}
 		return p, nil
@@ -129,17 +130,17 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 	if err != nil {
 		return err
 	}
-	if !fit.at.IsZero() {
+	if !outcome.at.IsZero() {
 		refused := slices.DeleteFunc(sortedKeys(d.Refused), func(k string) bool { return slices.Contains(facts.Implied(), k) })
 		if err := s.storeRefusedKeys(ctx, name, note, refused); err != nil {
 			return err
 		}
 	}
 	if len(d.Refused) > 0 {
-		fit.altered = nil
+		outcome.altered = nil
 	}
 
-	t.configSync = fit
+	t.configSync = outcome
 	t.Dest = &Copy{
 		ID: d.ID, Configs: d.Configs, Compacted: src.Compacted(),
 		KeepsTombs: time.Duration(src.Int("delete.retention.ms")) * time.Millisecond,
@@ -149,10 +150,10 @@ func (s *Syncer) syncDestination(ctx context.Context, t *Topic, have *kadm.Topic
 	t.warnings = append(append(topicrules.ExclusionWarnings(src, d.Configs, s.o.Rules.Filter), slices.Sorted(maps.Values(d.Refused))...),
 		facts.ReplicationWarnings()...)
 	t.warnings = slices.Concat(t.warnings, facts.TieringWarnings(), s.missingKeysWarnings(t))
-	if fit.contested() {
+	if outcome.contested() {
 		t.warnings = append(t.warnings,
 			"somebody keeps taking back configs that Lockstep has set on the destination ("+
-				fit.reverted+"), and Lockstep sets them again. "+
+				outcome.reverted+"), and Lockstep sets them again. "+
 				"Until it has, the brokers may delete or refuse records. A manager of topics, such as Strimzi's Topic Operator, does that: "+
 				"have it leave the topic alone while it is mirrored, in Strimzi by the KafkaTopic's annotation strimzi.io/managed: \"false\"")
 	}
@@ -174,17 +175,17 @@ func (s *Syncer) storeRefusedKeys(ctx context.Context, topic string, note *confi
 }
 
 // filling reports whether a partition of the topic has to delete the empty records of its fill, now or soon. A compacted topic needs delete
-// in its cleanup policy for that. The result is false until the ledger has an entry about a fill of the topic, because the destination may
-// not allow fills at all.
+// in its cleanup policy for that. A destination may not allow fills at all. So the result is false until the ledger shows that a fill of
+// the topic has begun.
 func (s *Syncer) filling(topic string) bool {
 	view := s.local.View
-	var noted, due bool
+	var fillBegun, due bool
 	view.EachOf(topic, func(p *ledger.Partition) {
 		f := view.Fill(topic, p.Partition)
-		noted = noted || f != nil
+		fillBegun = fillBegun || f != nil
 		due = due || s.fillDue(p, f)
 	})
-	return noted && due
+	return fillBegun && due
 }
 
 // fillDue reports whether one partition has to delete the empty records of its fill, now or soon. f is the ledger entry about the
@@ -198,8 +199,8 @@ func (s *Syncer) fillDue(p *ledger.Partition, f *ledger.Fill) bool {
 	return f != nil && f.Reached == ledger.FillerAwaitsDeletion
 }
 
-// configsOutdated reports whether the source has changed a topic's configs since the snapshot src was taken. Another instance may already
-// have applied the change, and a slow sync must not undo it just before a failover.
+// configsOutdated reports whether src, the configs that a sync read from the source's topic, have changed on the source since then. Another
+// instance may already have applied the change, and a slow sync must not undo it just before a failover.
 func (s *Syncer) configsOutdated(ctx context.Context, topic string, note *confignote.Topic, src topicrules.Configs) bool {
 	own, _ := src.Split()
 	if note == nil || maps.Equal(note.Own, own) {
@@ -264,17 +265,17 @@ func (s *Syncer) guardConfigs(ctx context.Context) {
 		if !ctxsync.Wait(ctx, tick.C) {
 			return
 		}
-		fits := map[string]configSync{}
+		contested := map[string]configSync{}
 		for name, t := range s.State().Topics {
 			if t.configSync.contested() && !t.configSync.at.IsZero() {
-				fits[name] = t.configSync
+				contested[name] = t.configSync
 			}
 		}
-		now, _ := topicadmin.Configs(ctx, s.dst, sortedKeys(fits)...) // the sync reports errors
+		now, _ := topicadmin.Configs(ctx, s.dst, sortedKeys(contested)...) // the sync reports errors
 		for name, have := range now {
-			// If the last sync has just set values, another sync is needed too. That sync finds the values in force, so that a later revert
-			// can be detected.
-			if f := fits[name]; len(f.altered) > 0 || !(topicrules.Plan{Alter: f.found}).IsApplied(have) {
+			// Request a sync if a value has been reverted, or if the last sync has just set values. In the second case, the new sync
+			// confirms that the values are in force, so that a later revert can be detected.
+			if f := contested[name]; len(f.altered) > 0 || !(topicrules.Plan{Alter: f.found}).IsApplied(have) {
 				s.RequestSync()
 			}
 		}
@@ -284,8 +285,8 @@ func (s *Syncer) guardConfigs(ctx context.Context) {
 // Contested reports whether somebody has recently reverted configs that Lockstep had set on a topic.
 func (s *Syncer) Contested(topic string) bool { return s.lastConfigSync(topic).contested() }
 
-// PendingConfigs returns nil if a sync after the time since has given a topic the configs that mirroring needs. Otherwise it returns a text
-// that says what the topic is waiting for, and requests a sync if necessary.
+// PendingConfigs checks whether a sync has given a topic the configs that mirroring needs, later than the time since. If so, it returns
+// nil. Otherwise it returns a text that says what the topic is waiting for, and requests a sync if necessary.
 func (s *Syncer) PendingConfigs(topic string, since time.Time) []string {
 	if s.lastConfigSync(topic).at.After(since) {
 		return nil
@@ -298,7 +299,7 @@ func (s *Syncer) PendingConfigs(topic string, since time.Time) []string {
 		return []string{why}
 	}
 
-	// A sync has already begun after since. If that sync has failed, it is retried automatically.
+	// A sync has already begun later than the time since, so none is requested. If that sync has failed, it is retried automatically.
 	err = cmp.Or(err, s.Err(topic))
 	if err != nil {
 		why += ": " + err.Error()
@@ -327,8 +328,8 @@ func (s *Syncer) warnOfConfigs(old, next map[string]*Topic) {
 	s.host.Warn(all)
 }
 
-// SyncsConfigs reports whether a topic's configs are meant to be copied from the source. The result is false for a topic that can't be
-// mirrored for a reason other than its configs, because that reason is reported instead.
+// SyncsConfigs reports whether a topic's configs are meant to be copied from the source. The result is false if an error that is unrelated
+// to configs keeps the topic from being mirrored. That error is reported instead.
 func (s *Syncer) SyncsConfigs(topic string) bool {
 	if !s.o.Filter.Match(topic) || s.AllStopped(topic) {
 		return false

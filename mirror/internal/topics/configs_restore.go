@@ -18,9 +18,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// When all partitions of a topic are STOPPED, the instance that mirrored partition 0 restores the configs that mirroring had overridden.
-// The restore needs only the ledger, so it works even if the source or the mirror's configuration is gone. A failover and a switch both
-// wait for the restore.
+// When all partitions of a topic are STOPPED, the instance that is responsible for partition 0 restores the configs that mirroring had
+// overridden. The restore needs only the ledger, so it works even if the source or the mirror's configuration is gone. A failover and a
+// switch both wait for the restore.
 
 const (
 	// restoreInterval is the time between full scans. A scan finds topics that this instance has taken over from another, and retries
@@ -37,7 +37,8 @@ func (lc *Local) restoreConfigs(ctx context.Context) {
 	defer feed.Close()
 	tick := time.NewTicker(restoreInterval)
 	defer tick.Stop()
-	done := map[string]*ledger.Note{} // done avoids decoding the notes of topics that failed over long ago.
+	// done remembers each topic's last handled ledger note, so that later scans don't decode the note again.
+	done := map[string]*ledger.Note{}
 	for {
 		topics := map[string]bool{}
 		select {

@@ -12,9 +12,9 @@ import (
 // Brokers count hidden batches towards retention.bytes just like visible ones. So while a mirrored topic has hidden batches, Lockstep adds
 // their size to the source's retention.bytes (M6).
 
-// hiddenOffsets estimates how many of the broker's offsets, from start on, contain hidden records. Visible records lie in ranges of the log
-// called spans. So hiddenOffsets counts the offsets before the first span, and those between each span's last visible record and the next
-// span.
+// hiddenOffsets estimates how many of the broker's offsets, from start on, contain hidden records. The visible records lie in ranges of the
+// log that are called spans. So the offsets before the first span are hidden. So are the offsets between a span's last visible record and
+// the next span.
 func hiddenOffsets(l *epoch.Log, start int64) int64 {
 	var hidden int64
 	for i, s := range l.Spans {
@@ -23,7 +23,8 @@ func hiddenOffsets(l *epoch.Log, start int64) int64 {
 			prev := l.Spans[i-1]
 			from = prev.PEnd
 			if from < prev.PStart {
-				// The span's visible end is unknown, but the number of offsets that clients see in the span gives an upper bound.
+				// The broker's offset at which prev's visible records end is unknown. It is estimated from the number of offsets that
+				// clients see in prev, which is an upper bound.
 				from = prev.PStart + s.VStart - prev.VStart
 			}
 			from = max(from, start)

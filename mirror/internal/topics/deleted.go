@@ -19,13 +19,13 @@ import (
 )
 
 // deletionScan holds the parameters of one search for mirrored topics that the source has deleted: the source's topic list, and which
-// topics to check. For each deleted topic, the search stores a deletion note ([deletenote.Deletion]) in the ledger.
+// topics to check. The search stores each deletion that it finds in the ledger.
 type deletionScan struct {
 	found  map[string]kadm.TopicDetail // the source's selected topics
 	listed time.Time
 	covers func(topic string) bool // reports whether this search is responsible for a topic
-	// fenced is true while a switch makes the clients' requests wait. Topics that clients have deleted are then deleted on the destination
-	// without waiting for topics.delete_after.
+	// fenced is true while a switch makes the clients' requests wait. If topics.delete_after is set, the copies of topics that clients have
+	// deleted are then deleted at once.
 	fenced bool
 }
 
@@ -37,23 +37,23 @@ type suspectedDeletion struct {
 	cause deletenote.Cause
 }
 
-// scanDeletions stores the source's topic deletions in the ledger, and returns the copies that are to be deleted. unproven is true if a
+// scanDeletions stores the source's topic deletions in the ledger, and returns the copies that are to be deleted. unconfirmed is true if a
 // deletion could not be confirmed, because some broker didn't respond.
-func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []deletenote.Deletion, unproven bool, _ error) {
+func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []deletenote.Deletion, unconfirmed bool, _ error) {
 	all := s.suspectedDeletions(ctx, r)
 	if len(all) == 0 {
 		return nil, false, nil
 	}
 
-	there := queryAllBrokers(ctx, s.o.Client, sortedKeys(all))
-	here := queryAllBrokers(ctx, s.local.Client, sortedKeys(all))
+	srcBrokers := queryAllBrokers(ctx, s.o.Client, sortedKeys(all))
+	dstBrokers := queryAllBrokers(ctx, s.local.Client, sortedKeys(all))
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentTopics)
 	for _, d := range all {
 		if id := d.sourceID(); d.facts.Source == Absent || !id.IsZero() {
-			d.facts.Source, _ = there.compare(d.Topic, id, 0)
+			d.facts.Source, _ = srcBrokers.compare(d.Topic, id, 0)
 		}
-		d.facts.Destination, _ = here.compare(d.Topic, d.Here, d.Partitions)
+		d.facts.Destination, _ = dstBrokers.compare(d.Topic, d.Here, d.Partitions)
 		note := d.NewDeletion(deletenote.Orphaned)
 		if d.note.AppliesTo(d.Copy) {
 			note = *d.note
@@ -62,7 +62,7 @@ func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []dele
 		note.Cause = d.cause
 		switch next := Next(d.facts); {
 		case next == Wait:
-			unproven = true
+			unconfirmed = true
 		case next == MarkForDeletion:
 			drop = append(drop, note)
 		case next == Keep:
@@ -75,12 +75,12 @@ func (s *Syncer) scanDeletions(ctx context.Context, r deletionScan) (drop []dele
 			g.Go(func() error { return s.endUncopied(ctx, d.topicLedgerState) })
 		}
 	}
-	return drop, unproven, g.Wait()
+	return drop, unconfirmed, g.Wait()
 }
 
 // endUncopied cleans up after a topic that the source deleted before copying began. If Lockstep has already created an empty destination
-// topic, that topic is deleted too, because it would otherwise look like an ordinary topic. Only a topic that Lockstep has created is shown
-// to clients under the source's topic id.
+// topic, that topic is deleted too, because it would otherwise look like an ordinary topic. Such a topic is recognised by its id: clients
+// see the source's topic id only if Lockstep has created the topic.
 func (s *Syncer) endUncopied(ctx context.Context, l topicLedgerState) error {
 	if shown := s.local.View.TopicIDs(l.Topic).Shown; shown.IsZero() || shown != l.Source {
 		return s.local.markEnding(ctx, l)
@@ -91,7 +91,8 @@ func (s *Syncer) endUncopied(ctx context.Context, l topicLedgerState) error {
 	if err := s.local.markEnding(ctx, l); err != nil {
 		return err
 	}
-	// A concurrent sync may have created the topic in the meantime. A sync that creates the topic even later will find the deletion note.
+	// A concurrent sync may have created the destination topic in the meantime, so try the deletion again. If a sync creates the topic even
+	// later, that sync finds the deletion note and deletes the topic itself.
 	return s.dropUncopied(ctx, l.Topic, l.Source)
 }
 
@@ -113,7 +114,7 @@ func (s *Syncer) dropUncopied(ctx context.Context, topic string, source ledger.I
 	case c.Begun:
 		return nil // Mirroring into the topic has begun, so it may no longer be empty.
 	case c.Records > 0 && c.Source != source:
-		// The ledger has entries for a newer source topic with this name, which is about to be mirrored into this destination topic.
+		// The ledger has entries for a newer source topic with this name. That topic is about to be mirrored into this destination topic.
 		return nil
 	}
 	if err := s.local.deleteByID(ctx, topic, ledger.ID(have.ID)); err != nil {
@@ -122,19 +123,20 @@ func (s *Syncer) dropUncopied(ctx context.Context, topic string, source ledger.I
 	return nil
 }
 
-// suspectedDeletions returns the topics whose ledger entries must change if the source's topic list in r is correct.
+// suspectedDeletions returns the topics whose deletion state in the ledger disagrees with the source's topic list in r. Most of them are
+// mirrored topics that the list no longer contains. The caller must still confirm each with all brokers.
 func (s *Syncer) suspectedDeletions(ctx context.Context, r deletionScan) map[string]suspectedDeletion {
 	names := s.local.View.Topics()
 	for _, f := range deletenote.All(s.local.View) {
 		names[f.Topic] = true
 	}
 	out := map[string]suspectedDeletion{}
-	var much *bool
+	var isDisaster *bool
 	disaster := func() bool {
-		if much == nil {
-			much = new(s.confirmDisaster(ctx, r))
+		if isDisaster == nil {
+			isDisaster = new(s.confirmDisaster(ctx, r))
 		}
-		return *much
+		return *isDisaster
 	}
 
 	for name := range names {
@@ -192,7 +194,7 @@ func (s *Syncer) deletionDue(l topicLedgerState, cause deletenote.Cause, r delet
 	case r.fenced && cause == deletenote.ByClient:
 		return true // The clients are about to move to this cluster, where they must not find a topic that they have deleted.
 	}
-	// Any other copy is deleted once its own deletion note is older than topics.delete_after.
+	// In all other cases, the copy is deleted once topics.delete_after has passed since the ledger stored this topic's deletion.
 	return l.note.AppliesTo(l.Copy) && time.Since(l.note.At) >= s.o.DeleteAfter
 }
 
@@ -215,12 +217,15 @@ func (s *Syncer) compareSource(ctx context.Context, l topicLedgerState, t kadm.T
 	case l.stage == None:
 		return Other
 	case l.stage == Retired && l.note.Switched:
-		return Same // The clients use this cluster and have deleted the topic, so no source topic with this name may be mirrored.
+		// The clients have switched to this cluster and deleted the topic. The result Same keeps any source topic with this name from being
+		// mirrored.
+		return Same
 	case l.Records > 0 && l.Cluster != s.State().Cluster:
 		return Same // topic ids of different clusters can't be compared
 	case was.IsZero() || is.IsZero():
 		if l.note.AppliesTo(l.Copy) && listed.After(l.note.At) {
-			return Other // The earlier topic was confirmed as deleted before this topic was listed.
+			// The ledger stored the earlier topic's deletion before the source listed this topic, so this is a new topic.
+			return Other
 		}
 		return Same
 	case was == is, l.stage == Mirroring && s.failbackMayReplace(l.Topic, is):
@@ -241,31 +246,31 @@ func (s *Syncer) compareSource(ctx context.Context, l topicLedgerState, t kadm.T
 	return Other
 }
 
-// failbackMayReplace reports whether an operator's failback allows the copy to be replaced by the source's current topic with the same
-// name. present is the id of that current topic.
+// failbackMayReplace reports whether an operator's failback allows the copy of an earlier topic to be replaced by the source's current
+// topic with that name. present is the id of the current topic.
 func (s *Syncer) failbackMayReplace(topic string, present ledger.ID) bool {
-	tied := false
+	mustKeep := false
 	s.local.View.EachOf(topic, func(e *ledger.Partition) {
 		if r := e.Record; r != nil && r.SourceTopicID != present {
-			// The partition is a copy of an earlier topic. It must not be replaced while it still mirrors that topic (Bound). Nor may it be
-			// replaced after a failback without --discard-local, because nobody has agreed to lose its records.
+			// The partition is a copy of an earlier source topic. It must be kept while it still mirrors that topic (Bound). It must also
+			// be kept after a failback without --discard-local, because the operator has not agreed to lose its records.
 			keepsRecords := r.State != epoch.StateStopped && !r.DiscardLocal
-			tied = tied || Bound(e) || keepsRecords
+			mustKeep = mustKeep || Bound(e) || keepsRecords
 		}
 	})
-	return !tied
+	return !mustKeep
 }
 
-// syncDeletions is the part of a sync that handles topics that the source has deleted. It covers only the topics whose deletion notes this
-// instance maintains.
+// syncDeletions is the part of a sync that handles topics that the source has deleted. It covers only the topics whose partition 0 this
+// instance is responsible for.
 //
-// syncDeletions reports whether a deletion has yet to be stored in the ledger, so that the caller retries soon. The partitions of a deleted
-// topic become FAILED, and without the deletion note they would make Lockstep refuse a switch.
+// syncDeletions reports whether a deletion has yet to be stored in the ledger, so that the caller retries soon. The retry matters because
+// the partitions of a deleted topic become FAILED. Until the deletion is stored, Lockstep refuses a switch because of those partitions.
 func (s *Syncer) syncDeletions(ctx context.Context, l *Snapshot) (unstored bool) {
 	r := deletionScan{found: l.Found, listed: l.Listed, covers: func(topic string) bool { return s.local.Owned.Has(deletenote.LedgerPartition(topic)) }}
 	s.keepOriginals(ctx, r)
 	s.dropOriginals(ctx, r)
-	drop, unproven, err := s.scanDeletions(ctx, r)
+	drop, unconfirmed, err := s.scanDeletions(ctx, r)
 	if len(drop) > 0 {
 		now, unread := s.currentLedger(ctx, time.Now())
 		err = errors.Join(err, unread)
@@ -277,11 +282,11 @@ func (s *Syncer) syncDeletions(ctx context.Context, l *Snapshot) (unstored bool)
 	if err != nil && ctx.Err() == nil {
 		s.log.Warn("a deletion on the source is not noted in the ledger yet", "err", err)
 	}
-	return unproven || err != nil
+	return unconfirmed || err != nil
 }
 
-// dropCopies requests the deletion of the copies in drop, except those that an operator has failed over. It needs the up-to-date ledger
-// now, because a failover command may be in any ledger partition.
+// dropCopies requests the deletion of the copies in drop, except those that an operator has failed over. The parameter now must be an
+// up-to-date state of the whole ledger, because a failover command may be in any ledger partition.
 func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []deletenote.Deletion) (err error) {
 	for _, f := range drop {
 		was := ledgerStateOf(now.View(), f.Topic)
@@ -299,9 +304,9 @@ func (s *Syncer) dropCopies(ctx context.Context, now ledger.SyncedView, drop []d
 
 const notDeletedPrefix = "the source has deleted it, but it is still here: "
 
-// SyncIfChanged requests a sync if the source's metadata or ledger shows a deletion or new partitions that the last sync didn't find.
-// Another instance may already have found those partitions, and be waiting for this instance's ledger entries. SyncIfChanged also requests
-// a sync when a topic's lost ledger entries have been restored.
+// SyncIfChanged requests a sync if the source has changed since the last sync: its metadata or ledger shows a deleted topic or new
+// partitions. New partitions are urgent, because another instance may already be waiting for this instance to enter them in the ledger.
+// SyncIfChanged also requests a sync when a topic's lost ledger entries have been restored.
 func (s *Syncer) SyncIfChanged(source Listing) {
 	st := s.State()
 	if time.Since(st.At) < time.Second {
@@ -312,14 +317,14 @@ func (s *Syncer) SyncIfChanged(source Listing) {
 		return
 	}
 	for name, t := range st.Topics {
-		// side compares the source's current topic with the topic that the last sync found. The result is only used if the metadata is
+		// presence compares the source's current topic with the topic that the last sync found. It is only used if the metadata is
 		// conclusive (sure).
-		shape, sure := source(name)
-		side := compare(shape, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
+		meta, sure := source(name)
+		presence := compare(meta, ledger.ID(t.Source.ID), int32(len(t.Source.Partitions)))
 		// The last sync refused the topic because its ledger entries were lost, and the entries have been restored since.
 		restored := Reason(t.Err) == ledgerLost && !s.local.View.Lost(name)
-		deleted := side == Absent || side == Other // The source has deleted the topic, and may have created it again.
-		grown := side == Grown && t.Err == nil     // A topic that is mirrored has new partitions.
+		deleted := presence == Absent || presence == Other // The source has deleted the topic, and may have created it again.
+		grown := presence == Grown && t.Err == nil         // A topic that is mirrored has new partitions.
 		changed := sure && (deleted || grown)
 		if restored || changed {
 			s.RequestSync()
@@ -359,8 +364,8 @@ func (s *Syncer) DeletedOnSource(ctx context.Context, listed kadm.TopicDetail) b
 		return false // The newest sync has found the same topic.
 	}
 
-	side, partitions := queryAllBrokers(ctx, s.o.Client, []string{listed.Topic}).compare(listed.Topic, ledger.ID(listed.ID), 0)
-	switch side {
+	presence, partitions := queryAllBrokers(ctx, s.o.Client, []string{listed.Topic}).compare(listed.Topic, ledger.ID(listed.ID), 0)
+	switch presence {
 	case Absent, Other:
 		return true // The source has no topic of that name, or one with another id.
 	case Unknown:
@@ -392,18 +397,20 @@ func (s *Syncer) SyncFailoverDeletions(
 	s.keepOriginals(ctx, r)
 	if !r.fenced {
 		_, _, err = s.scanDeletions(ctx, r)
-		return nil, err // A failover keeps every copy, and its commands may not have reached the ledger yet.
+		// A failover deletes no copy. The copies that the search returns are ignored, because the failover's commands may not have reached
+		// the ledger yet.
+		return nil, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	kept = map[string]string{}
 	maps.Copy(kept, s.dropOriginals(ctx, r))
-	// This must follow dropOriginals, because a regular sync may have just written ledger entries for one of the topics that dropOriginals
-	// checks.
+	// The search must run after dropOriginals, which skips topics that have ledger entries. A regular sync may have just written such
+	// entries, and the search then handles the topic.
 	drop, _, err := s.scanDeletions(ctx, r)
 	if len(drop) > 0 {
-		now, unread := s.currentLedger(ctx, r.listed) // AwaitClientNotes has usually read the ledger that far already.
+		now, unread := s.currentLedger(ctx, r.listed) // This rarely waits, because AwaitClientNotes has usually just read the ledger.
 		if unread != nil {
 			return kept, errors.Join(err, unread)
 		}

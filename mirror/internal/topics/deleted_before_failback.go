@@ -15,32 +15,37 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// After a switch, this cluster is the former source. Its topics are the originals of the topics that the clients now use on the new source.
-// The mirror takes each original over by writing ledger entries for its partitions, and then mirrors into it.
+// After a switch, this cluster is the former source, and the clients use copies of its topics on the new source. This file calls the topics
+// on this cluster originals. The mirror takes each original over by writing ledger entries for its partitions, and then mirrors into it.
 //
 // This file handles topics that clients delete on the new source before that takeover. This cluster's ledger has no entries for such a
-// topic. But the source's ledger has a deletion note, whose SourceID is the original's topic id.
+// topic. But the source's ledger has a note about the deletion, whose SourceID is the original's topic id.
 
-// deletedOriginals returns the deletion notes, from the source's ledger, of the topics that clients have deleted on the source since a
-// switch moved them there.
+// deletedOriginals returns the topics that clients have deleted on the source after a switch moved the clients there. Their originals, from
+// before the switch, may still exist on this cluster. The result consists of deletion notes from the source's ledger, theirs.
 func (s *Syncer) deletedOriginals(theirs *ledger.View) []*deletenote.Deletion {
 	ignored := func(f *deletenote.Deletion) bool {
 		switch {
 		case !f.Switched || !f.BlocksMirroring(theirs) || !theirs.ClientLocation(f.Mirror).OnThisCluster:
-			// The note is ignored, because clients may still need the original topic on this cluster. A note applies only if three things
-			// are true. The clients deleted the topic after a switch to the source, no failback of the topic has been requested since, and
-			// the clients are still on the source.
+			// The deletion is ignored, because clients may still need the topic on this cluster. A deletion applies only if all of the
+			// following are true:
+			//   - The clients deleted the topic after a switch to the source.
+			//   - No failback of the topic has been requested since.
+			//   - The clients are still on the source.
 			return true
 		case f.SourceID.IsZero():
-			return true // Without an id, the original can't be distinguished from another topic with the same name.
+			// Without a topic id, the deleted topic's counterpart on this cluster can't be distinguished from another topic with the same
+			// name.
+			return true
 		}
 		return !s.o.Filter.Match(f.Topic)
 	}
 	return slices.DeleteFunc(deletenote.All(theirs), ignored)
 }
 
-// originalsDue reports for each topic of deletedOriginals, by topic id, whether topics.delete_after has passed. A snapshot of the source's
-// topics can't show when that changes, because this mirror has no ledger entries for these topics.
+// originalsDue reports, by topic id, whether topics.delete_after has passed for each topic that [Syncer.deletedOriginals] returns. A change
+// in the result calls for a sync. The source's topic list can't reveal that change, because this mirror has no ledger entries for these
+// topics.
 func (s *Syncer) originalsDue() map[ledger.ID]bool {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || !theirs.Fresh() {
@@ -57,29 +62,32 @@ func (s *Syncer) originalsDue() map[ledger.ID]bool {
 // front's ledger note that a client requested the deletion. Without such a note, the source may simply have lost the topic.
 func (s *Syncer) shouldDeleteOriginal(theirs *ledger.View, f *deletenote.Deletion) bool {
 	if s.o.DeleteAfter <= 0 {
-		return false // Without topics.delete_after, every original is kept.
+		return false // Without topics.delete_after, this cluster keeps the topic.
 	}
 	// The front may have stored the deletion under the topic's id on either cluster.
 	return !deletenote.TopicDeletedAt(theirs, f.Topic, f.SourceID).IsZero() || !deletenote.TopicDeletedAt(theirs, f.Topic, f.LocalID).IsZero()
 }
 
-// isDeletedOriginal reports whether have is one of the deletedOriginals, and has no ledger entries yet. A source topic with the same name
-// is then a new topic. The new topic must not be mirrored into have, and have must not be reported as a topic of another origin.
+// isDeletedOriginal reports whether have, a topic on this cluster, is one that clients have deleted on the source since a switch, and has
+// no ledger entries yet. If the source has a topic with that name, it is a new topic. The new topic must not be mirrored into have. Nor
+// must have be reported as an unrelated topic with a conflicting name.
 func (s *Syncer) isDeletedOriginal(have *kadm.TopicDetail) bool {
 	theirs, _ := s.sourceLedger.Followed()
 	return theirs != nil && !s.local.View.HasTopic(have.Topic) &&
 		slices.ContainsFunc(s.deletedOriginals(theirs), func(f *deletenote.Deletion) bool { return f.SourceID == ledger.ID(have.ID) })
 }
 
-// blocksNewTopic reports whether the original topic on this cluster keeps a new source topic with the same name from being mirrored. The
-// result is false during a switch, which is about to resolve the conflict.
+// blocksNewTopic is for a topic that clients have deleted on the source since a switch, and that still exists on this cluster. It reports
+// whether that topic keeps a new source topic with the same name from being mirrored. The result is false during a switch, which is about
+// to resolve the conflict.
 func (s *Syncer) blocksNewTopic(topic string, r deletionScan) bool {
 	_, again := r.found[topic]
 	return again && !r.fenced && !s.local.View.ClientLocation(s.o.Name).Moving
 }
 
-// keepOriginals writes ledger entries for those deletedOriginals that are to be kept, or that block a new topic with the same name. Each is
-// then handled like any copy of a topic that the source has deleted, and the operator is warned.
+// keepOriginals handles the topics that clients have deleted on the source since a switch, and that still exist on this cluster
+// (originals). It writes ledger entries for each original that is to be kept, or that blocks a new topic with the same name. The original
+// is then handled like any copy of a deleted topic, and the operator is warned.
 func (s *Syncer) keepOriginals(ctx context.Context, r deletionScan) {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil || s.Deleted() || !theirs.Fresh() {
@@ -87,10 +95,10 @@ func (s *Syncer) keepOriginals(ctx context.Context, r deletionScan) {
 	}
 	for _, f := range s.deletedOriginals(theirs) {
 		l := ledgerStateOf(s.local.View, f.Topic)
-		unrecorded := l.stage == None || l.stage == Ended // This cluster's ledger has no partition entries under this name.
-		// The takeover has begun, but some partitions may still lack their ledger entry.
+		unregistered := l.stage == None || l.stage == Ended // This cluster's ledger has no partition entries under this name.
+		// The mirror has begun to write the original's ledger entries, but some partitions may still lack theirs.
 		takenOver := l.stage == Mirroring && l.Here == f.SourceID
-		if !unrecorded && !takenOver {
+		if !unregistered && !takenOver {
 			continue // The ledger has another topic under this name, or the original has since failed over or is being deleted.
 		}
 		if s.shouldDeleteOriginal(theirs, f) && !s.local.View.HasTopic(f.Topic) && !s.blocksNewTopic(f.Topic, r) {
@@ -130,19 +138,19 @@ func (s *Syncer) dropOriginals(ctx context.Context, r deletionScan) map[string]s
 		case !r.covers(f.Topic):
 			continue // Another instance is responsible for the topic, or the current failover or switch doesn't include it.
 		case s.local.View.HasTopic(f.Topic):
-			continue // The original now has ledger entries, so it is handled like any copy.
+			continue // The topic now has ledger entries, so it is handled like any copy of a deleted topic.
 		case !s.shouldDeleteOriginal(theirs, f), s.blocksNewTopic(f.Topic, r):
-			// The original is to be kept, or it blocks a new topic with the same name. keepOriginals writes ledger entries for the
-			// original, so that the operator is warned.
+			// The topic is to be kept on this cluster, or it blocks a new topic with the same name. keepOriginals writes ledger entries for
+			// the topic, so that the operator is warned.
 			continue
 		}
 
-		here := func() Presence {
-			side, _ := queryAllBrokers(ctx, s.local.Client, []string{f.Topic}).compare(f.Topic, f.SourceID, 0)
-			return side
+		localPresence := func() Presence {
+			presence, _ := queryAllBrokers(ctx, s.local.Client, []string{f.Topic}).compare(f.Topic, f.SourceID, 0)
+			return presence
 		}
 		due := r.fenced || time.Since(f.At) >= s.o.DeleteAfter
-		if !due || Next(Facts{Source: Absent, Destination: here(), Stage: Suspended, Due: due}) != MarkForDeletion {
+		if !due || Next(Facts{Source: Absent, Destination: localPresence(), Stage: Suspended, Due: due}) != MarkForDeletion {
 			continue
 		}
 		now, err := s.currentLedger(ctx, began)
@@ -156,15 +164,15 @@ func (s *Syncer) dropOriginals(ctx context.Context, r deletionScan) map[string]s
 			continue
 		}
 		// Wait until no broker lists the deleted topic, so that the next sync doesn't find it in stale metadata.
-		for limit := time.Now().Add(brokersTimeout); deleted && here() == Grown && time.Now().Before(limit); {
+		for limit := time.Now().Add(brokersTimeout); deleted && localPresence() == Grown && time.Now().Before(limit); {
 			backoff.Sleep(ctx, checkPause)
 		}
 	}
 	return kept
 }
 
-// dropOriginal deletes the original topic on this cluster, unless another instance has written ledger entries for it. With ledger entries,
-// the topic is handled like any copy, which an operator may choose to keep.
+// dropOriginal deletes a topic on this cluster that clients have deleted on the source since a switch. It does nothing if another instance
+// has written ledger entries for the topic. The topic is then handled like any copy, which an operator may choose to keep.
 func (s *Syncer) dropOriginal(ctx context.Context, now ledger.SyncedView, f *deletenote.Deletion) (deleted bool, _ error) {
 	if now.HasTopic(f.Topic) {
 		return false, nil

@@ -10,13 +10,14 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/lossnote"
 )
 
-// When a topic is missing on the source, its copy may be the last one. What happens to the copy depends on the cause:
-//   - If a client deleted the topic through a front, the copy is deleted after topics.delete_after, or at a switch.
+// When a topic is missing on the source, its copy may be the last one. The copy is kept unless topics.delete_after is set. If it is set,
+// what happens depends on the cause:
+//   - If a client deleted the topic through a front, the copy is deleted after topics.delete_after, or earlier at a switch.
 //   - If the source lost many topics at once, the copy is kept until an operator decides.
 //   - If the cause is unknown, the copy is deleted after topics.delete_after.
 //
-// The topic's deletion note stores the cause, because the evidence doesn't last. The fronts' notes about clients' deletions expire, and the
-// operator may delete some of the lost topics' copies.
+// The cause is stored in the ledger, because it can't be determined again later. The fronts' ledger notes about clients' deletions expire.
+// And the operator may delete some copies of the lost topics, so that the loss looks smaller.
 
 // deletedByClient reports whether a client deleted the source's topic through a front. It checks the ledgers of both clusters.
 func (s *Syncer) deletedByClient(l topicLedgerState) bool {
@@ -34,8 +35,8 @@ func (s *Syncer) deletedByClient(l topicLedgerState) bool {
 	return time.Since(at) < s.o.Refresh+SyncTimeout
 }
 
-// AwaitClientNotes waits until this instance has read, from both ledgers, the notes about clients' deletions that the fronts have stored so
-// far. A short timeout is safe, because a missing note can only delay the deletion of a copy.
+// AwaitClientNotes waits until this instance has read the deletions by clients that the fronts have stored so far, in both clusters'
+// ledgers. A short timeout is safe, because an unread entry can only delay the deletion of a copy.
 func (s *Syncer) AwaitClientNotes(ctx context.Context) {
 	now := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, 2*deletenote.ClientNoteLag)
@@ -49,12 +50,13 @@ func (s *Syncer) AwaitClientNotes(ctx context.Context) {
 // deletionCause returns why a topic is missing on the source, or "" if the cause is unknown. It calls disaster only if the result depends
 // on it.
 func (s *Syncer) deletionCause(l topicLedgerState, disaster func() bool) deletenote.Cause {
-	noted := l.note.AppliesTo(l.Copy)
+	hasNote := l.note.AppliesTo(l.Copy)
 	switch {
 	case s.deletedByClient(l):
 		return deletenote.ByClient
-	case noted && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
-		return l.note.Cause // The note has a cause already, or is too old to belong to a loss that is noticed now.
+	case hasNote && (l.note.Cause != "" || time.Since(l.note.At) > lossnote.Window):
+		// The deletion note already has a cause. Or the deletion is too old to be part of a mass loss that is noticed now.
+		return l.note.Cause
 	case !disaster():
 		return ""
 	case s.deletedByClient(l): // Check again, because the call of disaster may have taken a while.
@@ -90,15 +92,17 @@ func (s *Syncer) lostManyTopics(r deletionScan) bool {
 		case ledger.IsDrillTopic(name), !s.o.Filter.Match(name):
 			continue // The mirror is not configured to copy this topic.
 		case !s.isSourceOf(l):
-			continue // The copy comes from another mirror or another cluster, for example, so this source's topic list is irrelevant.
+			// The copy doesn't come from this source, so this source's topic list is irrelevant. It may belong to another mirror, for
+			// example.
+			continue
 		}
 
 		t, listed := r.found[name]
-		noted := l.note.AppliesTo(l.Copy)
+		hasNote := l.note.AppliesTo(l.Copy)
 		switch {
-		case !noted && listed && compare(&Metadata{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
+		case !hasNote && listed && compare(&IDAndCount{ID: ledger.ID(t.ID)}, l.Source, 0) == Same:
 			all++ // The source still has the topic.
-		case noted && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.deletedByClient(l):
+		case hasNote && (l.note.Cause == deletenote.ByClient || time.Since(l.note.At) > lossnote.Window), s.deletedByClient(l):
 			// A client has deleted the topic, or the topic disappeared too long ago to be part of this loss.
 		default:
 			lost++

@@ -31,7 +31,8 @@ type Instance interface {
 	// RefreshDestination requests new metadata of the destination, which is soon passed to [Local.UpdateMetadata]. RefreshDestination must
 	// not block.
 	RefreshDestination()
-	// EndPartition ends the mirroring of a partition, whichever mirror copies it. No checkpoint is written to the ledger.
+	// EndPartition ends the mirroring of a partition, whichever mirror copies it. It doesn't store the partition's final position in the
+	// ledger.
 	EndPartition(ctx context.Context, topic string, partition int32)
 	// DropSpool deletes a topic's spool, if it has one.
 	DropSpool(ctx context.Context, topic string)
@@ -59,7 +60,7 @@ type Local struct {
 }
 
 const (
-	checkPause    = 50 * time.Millisecond // the shortest pause between two checks of the ledger
+	checkPause    = 50 * time.Millisecond // the shortest pause between two checks of the ledger, or of the brokers' metadata
 	checkPauseMax = 3 * time.Second
 )
 
@@ -92,12 +93,12 @@ func (lc *Local) reconcileLoop(ctx context.Context) {
 		work := lc.topicsToReconcile(notes, lc.polled.Swap(nil))
 		notified = lc.wakeForEnded(notes, notified)
 		// Each check scans all ledger notes, so the pause grows with the time that the scan took.
-		rest := min(max(checkPause, 50*time.Since(began)), checkPauseMax)
+		pause := min(max(checkPause, 50*time.Since(began)), checkPauseMax)
 		if err := lc.reconcile(ctx, work); err != nil && ctx.Err() == nil {
 			lc.Logger.Warn("the ledger does not fit the destination's topics yet", "err", err)
-			rest = time.Second
+			pause = time.Second
 		}
-		backoff.Sleep(ctx, rest)
+		backoff.Sleep(ctx, pause)
 		select {
 		case <-changed:
 		case <-lc.wake:
@@ -108,8 +109,9 @@ func (lc *Local) reconcileLoop(ctx context.Context) {
 	}
 }
 
-// topicsToReconcile returns the topics that may need an action. notes are the ledger's deletion notes. A note's Step is Orphaned while the
-// copy of a deleted topic is kept, and Ended when nothing is left to do. polled is the destination's latest metadata, and may be nil.
+// topicsToReconcile returns the topics for which the ledger may disagree with the destination, or whose deletion is unfinished. notes are
+// the ledger's deletion notes. A note's Step is Orphaned while the copy of a deleted topic is kept, and Ended when nothing is left to do.
+// polled is the destination's latest metadata, and may be nil.
 func (lc *Local) topicsToReconcile(notes []*deletenote.Deletion, polled *Listing) map[string]topicLedgerState {
 	out := map[string]topicLedgerState{}
 	for _, f := range notes {
@@ -130,21 +132,21 @@ func (lc *Local) topicsToReconcile(notes []*deletenote.Deletion, polled *Listing
 		return out
 	}
 	for topic := range lc.View.Topics() {
-		shape, sure := (*polled)(topic)
+		meta, sure := (*polled)(topic)
 		if ledger.IsDrillTopic(topic) || !sure {
 			continue
 		}
 		l := ledgerStateOf(lc.View, topic)
-		here := compare(shape, l.Here, l.Records)
-		if next := Next(Facts{Source: l.assumedSource(), Destination: here, Stage: l.stage}); next != Wait && next != NoChange {
+		presence := compare(meta, l.Here, l.Records)
+		if next := Next(Facts{Source: l.assumedSource(), Destination: presence, Stage: l.stage}); next != Wait && next != NoChange {
 			out[topic] = l
 		}
 	}
 	return out
 }
 
-// endedTopic is the state of a deleted topic at the time when the mirrors were last notified of it: when the deletion was noticed, and
-// whether the topic is barred from being mirrored again. It is remembered so that each change triggers only one sync.
+// endedTopic is the state of a deleted topic whose ledger entries have been removed: the time of the deletion, and whether the topic may be
+// mirrored again. [Local] remembers this state, so that it notifies the mirrors only once for each change.
 type endedTopic struct {
 	at     int64
 	barred bool
@@ -184,15 +186,15 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 			ownsNote := lc.Owned.Has(deletenote.LedgerPartition(l.Topic)) // This instance maintains the topic's deletion note.
 			f := Facts{Source: l.assumedSource(), Stage: l.stage}
 			var partitions int32
-			// Every instance fetches the metadata of a failed-over topic, because clients may have added partitions that this instance must
-			// enter in the ledger. For any other topic, only the instance that maintains the deletion note does so. No metadata is needed
-			// once the copy is gone (Ending).
+			// Every instance fetches the metadata of a failed-over topic. Clients may have added partitions, and each instance must enter
+			// its share of them in the ledger. For any other topic, only the instance that maintains the deletion note fetches metadata. No
+			// metadata is needed once the copy is gone (Ending).
 			if l.stage == FailedOver || (ownsNote && l.stage != Ending) {
-				said, err := fetched.Get(ctx, func() (brokerListings, error) { return queryAllBrokers(ctx, lc.Client, sortedKeys(work)), nil })
+				listings, err := fetched.Get(ctx, func() (brokerListings, error) { return queryAllBrokers(ctx, lc.Client, sortedKeys(work)), nil })
 				if err != nil {
 					return err
 				}
-				f.Destination, partitions = said.compare(l.Topic, l.Here, l.Records)
+				f.Destination, partitions = listings.compare(l.Topic, l.Here, l.Records)
 			}
 			var err error
 			switch next := Next(f); {
@@ -205,7 +207,7 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 			case next == Delete:
 				err = lc.deleteCopy(ctx, l)
 			case next == NoChange && ownsNote && l.note != nil:
-				err = lc.replaceNote(ctx, l, nil) // the operator has kept the topic
+				err = lc.replaceNote(ctx, l, nil) // The operator has kept the topic, so its deletion note is removed.
 			}
 			if err != nil {
 				return fmt.Errorf("topic %s: %w", l.Topic, err)
@@ -216,8 +218,8 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 	return g.Wait()
 }
 
-// adoptPartitions writes ledger entries for the partitions that were added to a topic after its failover, as far as this instance owns
-// them. Clients see the brokers' own offsets and leader epochs in these partitions.
+// adoptPartitions writes ledger entries for the partitions that were added to a topic after its failover. It covers only the partitions
+// that this instance is responsible for. Clients see the brokers' own offsets and leader epochs in these partitions.
 func (lc *Local) adoptPartitions(ctx context.Context, l topicLedgerState, partitions int32) error {
 	view := lc.View
 	var added []*ledger.PartitionState
@@ -282,8 +284,9 @@ func (lc *Local) deleteByID(ctx context.Context, topic string, id ledger.ID) err
 	return fmt.Errorf("the destination did not delete it (Lockstep's user needs Delete on the topic): %w", err)
 }
 
-// removeLedgerEntries removes the ledger entries of a deleted copy's partitions, as far as this instance owns them. The entry of partition
-// 0 is removed last, together with everything else that is stored about the topic. So no instance treats the name as free too early.
+// removeLedgerEntries removes the ledger entries of a deleted copy's partitions. It covers only the partitions that this instance is
+// responsible for. The entry of partition 0 is removed last, together with everything else that is stored about the topic. So no instance
+// reuses the topic's name before the cleanup is complete.
 func (lc *Local) removeLedgerEntries(ctx context.Context, l topicLedgerState) error {
 	view, f := lc.View, *l.note
 	var old []*ledger.Partition
@@ -328,7 +331,7 @@ func belongsToDeletedCopy(f *deletenote.Deletion, e *ledger.Partition) bool {
 	case f.Step != deletenote.Ending:
 		return false // The copy's entries are not being removed now, so this entry may belong to a later topic.
 	}
-	// While the copy's entries are being removed, an entry is also removed if its topic id can't be compared with the note's.
+	// The copy's entries are being removed now. So the entry is removed too if it is unreadable, or if either topic id is missing.
 	return e.Record == nil || e.Record.TopicID.IsZero() || f.LocalID.IsZero()
 }
 

@@ -7,15 +7,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// chooseID decides which topic id clients see. It runs before the topic's first ledger entries are written, and again at every later sync,
-// when began is true.
+// chooseID decides which topic id clients see. It runs before the topic's first ledger entries are written, and again at every later sync.
+// began is true once copying has begun.
 //
-// A new topic gets the source's id, so that clients that move to this cluster recognise the topic. An empty topic that the brokers created
-// only because a consumer requested it is treated as new, because its producers will move to this cluster.
+// A new topic gets the source's id, so that clients that move to this cluster recognise the topic. This cluster's brokers may have
+// auto-created an empty topic for a consumer. Such a topic is treated as new too, because its producers will move to this cluster.
 //
 // A topic that already exists on this cluster keeps the id that its clients know, because franz-go treats a different id as a different
 // topic. In two cases, such a topic gets the source's id too, at a time when none of its partitions is writable:
-//   - The parameter all is true.
+//   - The parameter all is true (topics.source_ids: all).
 //   - A switch has moved the clients to the source, where they may have seen a newer topic with the same name.
 func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error {
 	view := s.local.View
@@ -36,7 +36,8 @@ func (s *Syncer) chooseID(ctx context.Context, t *Topic, began, all bool) error 
 	case !began && view.HasTopic(name):
 		return nil // the instance that wrote the first ledger entry has chosen the id
 	case !ledger.AllSupportMoves(view.Instances(), time.Now()):
-		// An instance of an earlier version would still show the brokers' id, so the id would differ between connections (W2).
+		// An instance of an earlier Lockstep release is running, and always shows the brokers' own topic id. Clients would see different
+		// ids, depending on the instance that they connect to (W2).
 		if began {
 			return nil
 		}

@@ -20,7 +20,7 @@ func (s *Syncer) mayRegister(t *Topic) bool {
 	case s.local.Owned.Has(deletenote.LedgerPartition(t.Source.Topic)):
 		return true // This instance owns partition 0.
 	case first == nil:
-		return false // The owner of partition 0 has not decided yet.
+		return false // The instance that mirrors partition 0 has not written that partition's ledger entry yet.
 	case first.Record == nil || Begun(first):
 		return true // Copying has begun. An unreadable ledger entry is treated as begun.
 	}
@@ -65,9 +65,9 @@ func (s *Syncer) registerPartitions(ctx context.Context, t *Topic, listed time.T
 	return nil
 }
 
-// dropStaleEntries removes the ledger entries that this instance wrote for an earlier topic with the same name, whose copying never began.
-// The instance that mirrors partition 0 may have begun to copy the newer topic without seeing those entries. Their partitions would then
-// never be mirrored.
+// dropStaleEntries removes the ledger entries that this instance wrote for an earlier topic with the same name, if that topic was never
+// copied. Another instance may have begun to copy the newer topic without seeing those entries. If the entries stayed, their partitions
+// would never be mirrored.
 func (s *Syncer) dropStaleEntries(ctx context.Context, t *Topic) error {
 	id := ledger.ID(t.Source.ID)
 	begun := false
@@ -89,19 +89,22 @@ func (s *Syncer) dropStaleEntries(ctx context.Context, t *Topic) error {
 }
 
 // clientsLeftSince reports whether the clients have left the source since the time listed, or are leaving a source that was declared lost.
-// No partition may then be added from the old topic list. The switch would miss the partition, which might wait for a lost source for ever.
+// A topic list from that time must then not be used to add partitions. The switch would not fail such a partition over, so the partition
+// might wait for a lost source for ever.
 func (s *Syncer) clientsLeftSince(listed time.Time) bool {
 	c := s.local.View.ClientLocation(s.o.Name)
 	if c.Lost {
 		return true // A switch --lost is moving the clients, and expects no response from the source.
 	}
-	switchedHere := c.OnThisCluster && !c.Moving // A switch has moved the clients to this cluster, and ended at c.Since.
-	return switchedHere && listed.Before(c.Since)
+	switchEnded := c.OnThisCluster && !c.Moving // A switch has moved the clients to this cluster, and ended at c.Since.
+	return switchEnded && listed.Before(c.Since)
 }
 
 // initialState builds a partition's first ledger entry. Clients see no records until the mirror adds the first mirrored range of the log to
-// the entry. A log that already contains records gets an empty lineage (the id of a log's history), because other clusters' ledgers refer
-// to that log by the empty lineage.
+// the entry.
+//
+// A new log gets a random lineage, which is the id of the log's history. A log that already contains records keeps the empty lineage,
+// because other clusters' ledgers already identify the log by it.
 func (s *Syncer) initialState(k partkey.Key, t *Topic) *ledger.PartitionState {
 	id := s.State().Cluster
 	lineage := epochstate.NewLineage()
@@ -124,14 +127,14 @@ func (s *Syncer) initialState(k partkey.Key, t *Topic) *ledger.PartitionState {
 	}
 }
 
-// Begun reports whether a partition's ledger entry refers to a topic that has been created on the destination.
+// Begun reports whether, according to a partition's ledger entry, the topic has been created on the destination.
 func Begun(e *ledger.Partition) bool {
 	return e.Record != nil && e.Record.Begun()
 }
 
-// Bound reports whether a partition is tied to the source and the mirror in its ledger entry, so that no other source or mirror may write
-// into it. A STOPPED partition is not bound. After a failback, the partition becomes bound only once its log has been truncated to the
-// records that it shares with the source.
+// Bound reports whether a partition is reserved for the source and the mirror that its ledger entry names. No other source or mirror may
+// then write into the partition. A STOPPED partition is not bound. After a failback, the partition becomes bound once its log has been
+// truncated to the records that it shares with the source.
 func Bound(e *ledger.Partition) bool {
 	if e == nil || e.Record == nil {
 		return false

@@ -55,8 +55,8 @@ func ledgerStateOf(view *ledger.View, topic string) topicLedgerState {
 }
 
 // assumedSource returns what to assume about the source's topic when the source is not queried. The result is normally Unknown. It is
-// Absent if copying had not begun when the clients left a lost source. Such a topic is lost with the source, and clients may create it
-// again.
+// Absent if a switch moved the clients away from a lost source before copying of the topic began. Such a topic is lost with the source, and
+// clients may create it again.
 func (l topicLedgerState) assumedSource() Presence {
 	if l.stage == Registered && l.Overtaken {
 		return Absent
@@ -67,11 +67,11 @@ func (l topicLedgerState) assumedSource() Presence {
 // replaceNote replaces the deletion note l.note with next, or removes the note if next is nil. It does nothing if the note in the ledger
 // has changed since l was read, because the caller's decision may then be out of date.
 func (lc *Local) replaceNote(ctx context.Context, l topicLedgerState, next *deletenote.Deletion) error {
-	turn := &lc.noteLocks[deletenote.LedgerPartition(l.Topic)]
-	if err := turn.Acquire(ctx); err != nil {
+	lock := &lc.noteLocks[deletenote.LedgerPartition(l.Topic)]
+	if err := lock.Acquire(ctx); err != nil {
 		return err
 	}
-	defer turn.Release()
+	defer lock.Release()
 	switch now := deletenote.Of(lc.View, l.Topic); {
 	case now.Err() != nil:
 		return now.Err()
@@ -111,8 +111,8 @@ func (lc *Local) BeingRemoved(topic string) bool {
 	return f != nil && f.Step == deletenote.Ending // The topic's copy has been deleted.
 }
 
-// IsEarlierTopic reports whether t, which a sync has found, is an earlier topic with the same name as the topic of the ledger entry r.
-// Copying of the partition must then not begin with t's ids and configs.
+// IsEarlierTopic reports whether t, a sync's result, is out of date: t describes an earlier topic, and the ledger entry r a later topic
+// with the same name. Copying of the partition must then not begin with t's ids and configs.
 func (lc *Local) IsEarlierTopic(t *Topic, r *ledger.PartitionState) bool {
 	if r == nil || r.Begun() {
 		return false
@@ -120,7 +120,8 @@ func (lc *Local) IsEarlierTopic(t *Topic, r *ledger.PartitionState) bool {
 	f := deletenote.Of(lc.View, r.Topic)
 	switch {
 	case t.stopped:
-		return true // The sync found a STOPPED topic, so an entry whose copying has not begun belongs to a later topic.
+		// The topic was STOPPED at the sync, so it had been copied before. Copying has not begun for r, so r belongs to a later topic.
+		return true
 	case r.SourceTopicID != ledger.ID(t.Source.ID):
 		return true // The source's topic had another id at that sync.
 	}

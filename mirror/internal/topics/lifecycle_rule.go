@@ -4,8 +4,8 @@ package topics
 // returns the next action. Each action is safe to repeat, and the caller checks the state again afterwards. This file does no I/O and reads
 // no clock.
 
-// Presence is the result of comparing a cluster's topic with the topic that the ledger stores under the same name: the topic is absent, is
-// the same, has more partitions, or is a different topic. Lockstep uses it to detect deleted and recreated topics.
+// Presence is the result of comparing a cluster's topic with the topic that the ledger stores under the same name. The topic may be absent,
+// be the same, have more partitions, or be a different topic. Lockstep uses the result to detect deleted and recreated topics.
 type Presence uint8
 
 // These are the results of the comparison.
@@ -25,6 +25,7 @@ type Stage uint8
 
 // These are the stages of a topic in the ledger.
 const (
+	// None means that the ledger has nothing about the topic.
 	None       Stage = iota
 	Registered       // the topic has ledger entries, but copying has not begun
 	Mirroring        // the topic is being mirrored
@@ -45,7 +46,7 @@ const (
 	Wait            Action = iota + 1 // do nothing yet, because too little is known
 	NoChange                          // change nothing on the destination
 	Mirror                            // create the destination's topic, or update it to match the source's
-	TakeOver                          // mirror into an existing destination topic, if no records are lost by that
+	TakeOver                          // mirror into an existing destination topic, if that loses no records
 	Skip                              // don't mirror the source's topic
 	Adopt                             // enter the destination's new partitions in the ledger as STOPPED
 	Keep                              // keep the copy of a topic that the source has deleted, and warn
@@ -69,19 +70,19 @@ type Facts struct {
 // Next returns the next action for a topic. The cases that don't depend on the source come first, so that a failed-over topic needs no
 // source.
 func Next(f Facts) Action {
-	here := f.Destination
+	dst := f.Destination
 	switch {
 	case f.Stage == Ending:
 		return RemoveEntries
-	case here == Unknown || here == Doubtful || here == MirroredFromLocal:
+	case dst == Unknown || dst == Doubtful || dst == MirroredFromLocal:
 		return Wait
 	case f.Stage == None || f.Stage == Registered || f.Stage == Ended || f.Stage == Retired:
 		return nextWithoutCopy(f)
-	case here == Absent || here == Other:
+	case dst == Absent || dst == Other:
 		return MarkEnding // The destination no longer has the topic that the ledger describes.
 	case f.Stage == Dropping:
 		return Delete
-	case f.Stage == FailedOver && here == Grown:
+	case f.Stage == FailedOver && dst == Grown:
 		return Adopt
 	case f.Stage == FailedOver:
 		return NoChange

@@ -11,30 +11,30 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// Metadata is a topic's id and partition count from a Metadata response. Lockstep compares it with the ledger to detect recreated topics
+// IDAndCount is a topic's id and partition count from a Metadata response. Lockstep compares it with the ledger to detect recreated topics
 // and new partitions. ID is zero if the cluster has no topic ids.
-type Metadata struct {
+type IDAndCount struct {
 	ID         ledger.ID
 	Partitions int32
 }
 
 // Listing is a function that looks up a topic in one Metadata response. It returns nil if the cluster has no such topic. sure is false if
 // the response has another error for the topic, which leaves open whether the topic exists.
-type Listing func(topic string) (_ *Metadata, sure bool)
+type Listing func(topic string) (_ *IDAndCount, sure bool)
 
 func listingOf(p *ask.Snapshot) Listing {
-	return func(topic string) (*Metadata, bool) {
+	return func(topic string) (*IDAndCount, bool) {
 		t := p.Topic(topic)
 		if t.Err != nil {
 			return nil, ask.Absent(t.Err)
 		}
-		return &Metadata{ID: ledger.ID(t.ID), Partitions: int32(len(t.Partitions))}, true
+		return &IDAndCount{ID: ledger.ID(t.ID), Partitions: int32(len(t.Partitions))}, true
 	}
 }
 
 // compare compares a cluster's topic t with the expected topic id and partition count. t is nil if the cluster has no such topic. If either
 // id is missing, the topics are assumed to be the same.
-func compare(t *Metadata, id ledger.ID, partitions int32) Presence {
+func compare(t *IDAndCount, id ledger.ID, partitions int32) Presence {
 	switch {
 	case t == nil:
 		return Absent
@@ -77,19 +77,19 @@ func queryAllBrokers(ctx context.Context, cl *kgo.Client, names []string) broker
 // compare is like the function [compare], but for a whole cluster, and also returns the topic's partition count. The topic exists if any
 // broker lists it. The topic is gone only if all brokers confirm that.
 func (w brokerListings) compare(topic string, id ledger.ID, partitions int32) (Presence, int32) {
-	var found *Metadata
-	side, allSure := Absent, len(w) > 0
-	for _, said := range w {
-		if said == nil {
+	var found *IDAndCount
+	presence, allSure := Absent, len(w) > 0
+	for _, listing := range w {
+		if listing == nil {
 			allSure = false
 			continue
 		}
-		t, sure := said(topic)
+		t, sure := listing(topic)
 		allSure = allSure && sure
 		switch compare(t, id, partitions) {
 		case Absent:
 		case Other:
-			side = Other
+			presence = Other
 		default:
 			if found == nil || t.Partitions > found.Partitions {
 				found = t
@@ -102,5 +102,5 @@ func (w brokerListings) compare(topic string, id ledger.ID, partitions int32) (P
 	case !allSure:
 		return Unknown, 0
 	}
-	return side, 0
+	return presence, 0
 }

@@ -18,9 +18,10 @@ import (
 
 var errReplaced = errors.New("deleted and created again on the source")
 
-// freezeRecreated refuses a topic that the source has, or may have, deleted and created again. The new topic's additional partitions are
-// not mirrored, because readers would see a mixture of two topics. Its configs are not copied, because its retention could delete the old
-// topic's remaining records. The old partitions stay in t, so that each stores its failure in the ledger.
+// freezeRecreated refuses to mirror a topic that the source has deleted and created again. sure is false if that is only suspected. The new
+// topic's additional partitions are not mirrored, because readers would see a mixture of two topics. Its configs are not copied, because
+// its retention could delete the old topic's remaining records. The old partitions stay in t, so that each one's failure is stored in the
+// ledger.
 func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, sure bool) (err error) {
 	t.limitToLedger(l)
 	if t.Dest == nil {
@@ -54,7 +55,7 @@ func (t *Topic) limitToLedger(l topicLedgerState) {
 }
 
 // sourceContinuesCopy reports whether a source topic without an id still appears to be the topic that was mirrored. Kafka before 2.8 has no
-// topic ids, so this check must pass before partitions are added to the copy.
+// topic ids, so new partitions could also mean a recreated topic. This check must therefore pass before partitions are added to the copy.
 func (s *Syncer) sourceContinuesCopy(ctx context.Context, topic string) (bool, error) {
 	var active []*ledger.Partition
 	mirrored := map[int32]int64{} // The mirrored offsets are read before the source is queried, because they keep growing.

@@ -42,8 +42,8 @@ type Status struct {
 	Passing bool
 }
 
-// Trouble converts the status of a failed topic into a problem for the verdict. apart is true if the topic belongs to a wave whose mirror
-// is on the other cluster.
+// Trouble converts the status of a failed topic into a problem for the verdict. apart is true if the topic belongs to a wave whose clients
+// use a different cluster than the rest of the mirror's clients.
 func (s Status) Trouble(apart bool) verdict.Trouble {
 	t := verdict.Trouble{
 		Kind: verdict.KindTopicFailed, Blocks: true, Title: "can't be mirrored", Cause: s.Text,
@@ -103,14 +103,14 @@ func (s *Syncer) Unmirrored() []Status {
 	add := func(topic, state, text string) {
 		rows = append(rows, Status{Mirror: s.o.Name, Topic: topic, State: state, Text: text})
 	}
-	left := maps.Clone(s.State().skipped)
+	skipped := maps.Clone(s.State().skipped)
 	seen := ""
 	for _, e := range s.local.View.All() {
 		if e.Topic == seen || !s.Unselected(e.Record) {
 			continue
 		}
 		seen = e.Topic
-		delete(left, e.Topic)
+		delete(skipped, e.Topic)
 		why := "no expression of topics.include matches it any more"
 		if s.o.Filter.Excluded(e.Topic) {
 			why = "topics.exclude matches it and topics.on_exclude is hold"
@@ -123,7 +123,7 @@ func (s *Syncer) Unmirrored() []Status {
 			add(f.Topic, StateSourceDeleted, "the source has deleted it: "+DeletedTopicAdvice(f.Topic))
 		}
 	}
-	for name, why := range left {
+	for name, why := range skipped {
 		add(name, StateExcluded, why)
 	}
 	return rows
@@ -216,7 +216,7 @@ func (s *Syncer) Refusal(topic string) string {
 	return ""
 }
 
-// FailbackBlocker returns why mirroring can't begin for an idle partition of a topic, or "" if nothing prevents it. sure is true if only an
+// FailbackBlocker returns why an idle partition of a topic can't fail back, or "" if nothing prevents the failback. sure is true if only an
 // operator can remove the cause. The result relies only on a sync that began after the time since.
 func (s *Syncer) FailbackBlocker(topic string, since time.Time) (why string, sure bool) {
 	st := s.State()
@@ -270,8 +270,8 @@ func (s *Syncer) hasTransientErrors() bool {
 	return false
 }
 
-// HasNameConflict reports whether a selected source topic is not mirrored because the destination has a failed-over topic with the same
-// name but a different origin.
+// HasNameConflict reports whether a selected source topic is not mirrored because its name is taken on the destination by an unrelated,
+// failed-over topic.
 func (s *Syncer) HasNameConflict(topic string) bool {
 	t := s.State().Topics[topic]
 	if t == nil || !t.stopped || !t.missingSince.IsZero() {
@@ -279,8 +279,8 @@ func (s *Syncer) HasNameConflict(topic string) bool {
 	}
 	l := ledgerStateOf(s.local.View, t.Source.Topic)
 	is := ledger.ID(t.Source.ID)
-	// The source's topic is related to the destination's if it has one of three ids: the id of the topic that was mirrored, the id of the
-	// copy, or the id that clients see. A source that mirrors the topic from this cluster shows one of the last two.
+	// The source's topic is related to the destination's topic if its id is one of these: the id of the topic that was mirrored, the copy's
+	// own id, or the id that clients see for the copy. The last two occur if the source now mirrors the topic from this cluster.
 	known := []ledger.ID{l.Source, l.Here, s.local.View.TopicIDs(l.Topic).Shown}
 	switch {
 	case l.stage != FailedOver:
@@ -314,7 +314,7 @@ func (s *Syncer) KnownLoop(topic string) bool {
 	if theirs == nil {
 		return true
 	}
-	// A failover may have happened since the sync, and clients then write to the source's copy.
+	// The source's copy may have failed over since the sync. Clients would then write to it, so it would no longer be only a copy.
 	p := theirs.Partition(topic, 0)
 	stopped := p != nil && p.Record != nil && p.Record.State == epoch.StateStopped
 	return !stopped || s.frontUsesLocal(s.local.View, topic)

@@ -47,13 +47,13 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	ctx, cancel := transit.WithTimeout(ctx, SyncTimeout, s.o.Client, s.local.Client)
 	defer cancel()
 	found := maps.Clone(l.Found)
-	left := maps.Clone(l.Skipped)
+	skipped := maps.Clone(l.Skipped)
 	// A drill may have ended since the snapshot was taken.
 	maps.DeleteFunc(found, func(name string, _ kadm.TopicDetail) bool { return DrillEnded(s.local.View, name) })
 	s.skipOtherWavesTopics(found)
 	if s.Deleted() {
 		clear(found)
-		clear(left)
+		clear(skipped)
 	}
 
 	was := s.State()
@@ -67,11 +67,11 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	}
 
 	old := was.Topics
-	bare := l.Unproxied
+	unproxied := l.Unproxied
 	src := l.Configs
 	s.publish(func(st *State) {
 		st.Cluster = l.Cluster
-		st.Unproxied = bare
+		st.Unproxied = unproxied
 	})
 	s.host.SyncStarted(l)
 	names := sortedKeys(found)
@@ -108,7 +108,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 			t.Dest = prev.Dest
 		}
 		g.Go(func() error {
-			t.Err = s.syncTopic(ctx, t, src[name], known, bare, l.Listed)
+			t.Err = s.syncTopic(ctx, t, src[name], known, unproxied, l.Listed)
 			s.reportError(name, old[name], t)
 			return nil
 		})
@@ -142,7 +142,7 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 
 	s.publish(func(st *State) {
 		st.Topics = next
-		st.skipped = left
+		st.skipped = skipped
 		st.originals = originals
 		st.deletionsUnstored = unstored
 		st.At = l.Began
@@ -153,8 +153,8 @@ func (s *Syncer) sync(ctx context.Context, l *Snapshot) error {
 	return nil
 }
 
-// skipOtherWavesTopics removes from found the new topics that another wave has just created on the source. The topic filter is updated only
-// a moment later. If such a topic got ledger entries under this mirror's name, the other wave's switch would not include the topic.
+// skipOtherWavesTopics removes from found the new topics that another wave has just created on the source. The topic filter will omit them
+// too, but only a moment later. If this mirror entered such a topic in the ledger, the other wave's switch would not include the topic.
 func (s *Syncer) skipOtherWavesTopics(found map[string]kadm.TopicDetail) {
 	theirs, _ := s.sourceLedger.Followed()
 	if theirs == nil {
@@ -198,15 +198,17 @@ func (s *Syncer) checkUnlisted(ctx context.Context, old, next map[string]*Topic)
 // ledgerLost is the reason for refusing a topic whose entries were in a ledger that has been lost.
 const ledgerLost = "ledger_lost"
 
-func (s *Syncer) syncTopic(ctx context.Context, t *Topic, src, known topicrules.Configs, bare map[string]bool, listed time.Time) error {
+func (s *Syncer) syncTopic(ctx context.Context, t *Topic, src, known topicrules.Configs, unproxied map[string]bool, listed time.Time) error {
 	name := t.Source.Topic
 	switch {
-	case s.local.View.Lost(name): // The topic may have failed over, and the source's configs could then delete its records.
+	case s.local.View.Lost(name):
+		// The topic's ledger entries are lost, so the topic may have failed over. Applying the source's configs could then delete its
+		// records.
 		t.Dest = nil
 		return refuse(ledgerLost, "topic %s is refused, because %w", name, &ledger.LostError{})
 	case t.Source.Err != nil:
 		return refuse("source_topic", "topic %s can't be used on the source: %w", name, t.Source.Err)
-	case bare[name]:
+	case unproxied[name]:
 		return refuse(fault.BareMirror, "topic %s: %w", name, chunks.ErrBareMirror)
 	case src == nil:
 		return refuse("describe_configs", "the configs of topic %s can't be read on the source: grant DescribeConfigs on it", name)
@@ -230,7 +232,8 @@ func (s *Syncer) syncTopic(ctx context.Context, t *Topic, src, known topicrules.
 		return err
 	}
 	l := ledgerStateOf(s.local.View, name)
-	if err := l.note.Err(); err != nil && !l.Begun { // Clients may have deleted the topic on this cluster.
+	if err := l.note.Err(); err != nil && !l.Begun {
+		// The unreadable deletion note might say that clients have deleted the topic on this cluster, so copying must not begin.
 		t.Dest = nil
 		return err
 	}
@@ -292,13 +295,13 @@ func (s *Syncer) syncTopic(ctx context.Context, t *Topic, src, known topicrules.
 	return err
 }
 
-// factsOf gathers the input for [Next] about a topic that the source listed at the time listed. l is the topic's state in the ledger. have
-// is the destination's topic, or nil. The stage Retired means that clients deleted the topic on this cluster after a failover, so that it
-// must not be mirrored again.
+// factsOf gathers the input for [Next] about a topic from the source's topic list. listed is when that list was fetched. l is the topic's
+// state in the ledger. have is the destination's topic, or nil. The stage Retired means that clients deleted the topic on this cluster
+// after a failover, so that it must not be mirrored again.
 func (s *Syncer) factsOf(ctx context.Context, t *Topic, l topicLedgerState, have *kadm.TopicDetail, listed time.Time) (Facts, error) {
 	f := Facts{Source: s.compareSource(ctx, l, t.Source, listed), Destination: Absent, Stage: l.stage}
 	if have != nil {
-		f.Destination = compare(&Metadata{ID: ledger.ID(have.ID)}, l.Here, 0)
+		f.Destination = compare(&IDAndCount{ID: ledger.ID(have.ID)}, l.Here, 0)
 	}
 
 	listedBeforeNote := l.note != nil && listed.Before(l.note.At)
@@ -326,8 +329,8 @@ func (s *Syncer) factsOf(ctx context.Context, t *Topic, l topicLedgerState, have
 }
 
 // grownWithoutID reports whether the source's topic has no id, and has more partitions than the ledger lists.
-func (t *Topic) grownWithoutID(recorded int32) bool {
-	return t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(recorded)
+func (t *Topic) grownWithoutID(inLedger int32) bool {
+	return t.Source.ID == (kadm.TopicID{}) && len(t.Source.Partitions) > int(inLedger)
 }
 
 // describeStopped fills in t for a topic that is STOPPED. It doesn't change the destination's topic.
@@ -336,9 +339,9 @@ func (s *Syncer) describeStopped(ctx context.Context, t *Topic, l topicLedgerSta
 	if f.Source == Same {
 		err = s.clearDeletionNote(ctx, l)
 	}
-	if here, there := len(have.Partitions), len(t.Source.Partitions); here > there {
+	if dstCount, srcCount := len(have.Partitions), len(t.Source.Partitions); dstCount > srcCount {
 		t.Dest = nil
-		t.failbackErr = partitionCountError(l.Topic, here, there)
+		t.failbackErr = partitionCountError(l.Topic, dstCount, srcCount)
 	} else if err == nil {
 		t.Dest, err = s.describeDestination(ctx, have)
 	}
@@ -357,9 +360,9 @@ func (s *Syncer) clearDeletionNote(ctx context.Context, l topicLedgerState) erro
 		return nil // Only the instance that mirrors partition 0 changes the note.
 	}
 
-	whole := true
-	s.local.View.EachOf(l.Topic, func(e *ledger.Partition) { whole = whole && Begun(e) })
-	if !whole {
+	allBegun := true
+	s.local.View.EachOf(l.Topic, func(e *ledger.Partition) { allBegun = allBegun && Begun(e) })
+	if !allBegun {
 		return nil
 	}
 	return s.local.replaceNote(ctx, l, nil)
@@ -400,7 +403,8 @@ func (s *Syncer) reportError(name string, old, now *Topic) {
 	reason := Reason(now.Err)
 	switch {
 	case now.Err != nil && before != nil && before.Error() == now.Err.Error():
-	case reason == fault.Loop: // With two sites, this applies to every topic that is mirrored in the other direction.
+	case reason == fault.Loop:
+		// A loop is logged only at debug level. With two sites, it is reported for every topic that is mirrored in the other direction.
 		s.log.Debug("topic is not mirrored in this direction", "topic", name, "why", now.Err)
 	case IsExpectedRefusal(now.Err):
 		s.log.Info("topic is not mirrored", "topic", name, "why", now.Err)

@@ -85,7 +85,7 @@ func TestNewPartitionsAskForASync(t *testing.T) {
 		id := ledger.ID(r.begun().Source.ID)
 		r.publish(func(st *State) { st.At = st.At.Add(-time.Minute) })
 		for syncs, partitions := range []int32{2, 3} {
-			r.SyncIfChanged(func(string) (*Metadata, bool) { return &Metadata{ID: id, Partitions: partitions}, true })
+			r.SyncIfChanged(func(string) (*IDAndCount, bool) { return &IDAndCount{ID: id, Partitions: partitions}, true })
 			require.Len(t, r.resync, syncs)
 		}
 	})
@@ -150,7 +150,7 @@ func TestACopyThatIsDeletedHereLeavesTheLedger(t *testing.T) {
 		_, err := r.dst.DeleteTopic(t.Context(), "t")
 		require.NoError(t, err)
 		eventually(t, "the topic has ended", func() bool {
-			r.local.UpdateMetadata(func(string) (*Metadata, bool) { return nil, true })
+			r.local.UpdateMetadata(func(string) (*IDAndCount, bool) { return nil, true })
 			f := deletenote.Of(r.view, "t")
 			return f != nil && f.Step == deletenote.Ended && !r.view.HasTopic("t")
 		})
@@ -258,8 +258,8 @@ func TestRefusedInheritedConfigIsAWarning(t *testing.T) {
 }
 
 func TestOnlyAllBrokersProveADeletion(t *testing.T) {
-	says := func(s *Metadata, sure bool) Listing { return func(string) (*Metadata, bool) { return s, sure } }
-	has := func(id byte, partitions int32) Listing { return says(&Metadata{ledger.ID{id}, partitions}, true) }
+	says := func(s *IDAndCount, sure bool) Listing { return func(string) (*IDAndCount, bool) { return s, sure } }
+	has := func(id byte, partitions int32) Listing { return says(&IDAndCount{ledger.ID{id}, partitions}, true) }
 	lacks, denies := says(nil, true), says(nil, false)
 	for name, x := range map[string]struct {
 		said brokerListings

@@ -48,7 +48,8 @@ type Host interface {
 	SyncStarted(l *Snapshot)
 	// Synced is called when a sync has ended, unless the sync had nothing to do. After an error, the next sync follows within retry.
 	Synced(err error, retry time.Duration)
-	// Failed is called when a topic is refused, and when it is no longer refused.
+	// Failed reports whether a sync has refused a topic, and for which reason. It is also called, with failed set to false, when the topic
+	// is no longer refused.
 	Failed(topic, reason string, failed bool)
 	// Warn replaces the warnings about configs, by topic.
 	Warn(map[string][]string)
@@ -76,8 +77,8 @@ type Snapshot struct {
 	Metadata      *ask.Snapshot               // the metadata of the selected topics
 	Found         map[string]kadm.TopicDetail // the topics that are selected
 	Skipped       map[string]string           // the reason for each topic that matches topics.include but is not selected
-	// Unproxied has the source's topics that are themselves copies, if the mirror reads the source's brokers directly and not through their
-	// Lockstep.
+	// Unproxied has the source's topics that are themselves Lockstep's copies of other topics. It is empty unless the mirror reads directly
+	// from the source's brokers, and not through the Lockstep in front of them.
 	Unproxied map[string]bool
 	Configs   map[string]topicrules.Configs
 }
@@ -109,7 +110,8 @@ type Topic struct {
 	Dest    *Copy              // nil if the destination's topic is not ready
 	Err     error
 
-	// stopped is true if the topic was STOPPED at the sync. A ledger entry whose copying has not begun then belongs to a later topic.
+	// stopped is true if the topic was STOPPED at the sync. If the ledger later shows that copying has not begun, it describes a newer
+	// topic with this name.
 	stopped       bool
 	failbackErr   error          // why a STOPPED topic can't fail back
 	missingSince  time.Time      // when a snapshot first lacked the topic; zero while the source lists it
@@ -195,8 +197,8 @@ func (s *Syncer) RequestSync() { s.resync.Wake() }
 // snapshot.
 func (s *Syncer) OwnershipGained() { s.retryPending.Wake() }
 
-// PartitionRegistered notifies the Syncer that another instance has written a ledger entry for a new topic. If this instance is waiting for
-// that topic's entries, it retries the topic.
+// PartitionRegistered notifies the Syncer that another instance has written a ledger entry for a new topic. If the last sync left that
+// topic waiting for ledger entries, the Syncer retries the topic.
 func (s *Syncer) PartitionRegistered(topic string) {
 	if t := s.State().Topics[topic]; t != nil && errors.Is(t.Err, ErrPending) {
 		s.retryPending.Wake()
@@ -210,7 +212,7 @@ func (s *Syncer) SyncNow(ctx context.Context) error { return s.rounds.WakeAndWai
 
 // FirstSyncDone returns a channel that is closed when the first sync ends. It returns nil if the first sync has already ended.
 func (s *Syncer) FirstSyncDone() <-chan struct{} {
-	if asked, next, _ := s.rounds.Newest(); asked.IsZero() {
+	if requestedAt, next, _ := s.rounds.Newest(); requestedAt.IsZero() {
 		return next
 	}
 	return nil
@@ -227,9 +229,9 @@ type snapshotResult struct {
 func (s *Syncer) takeSnapshot(ctx context.Context) snapshotResult {
 	ctx, cancel := transit.WithTimeout(ctx, SyncTimeout, s.o.Client)
 	defer cancel()
-	asked := time.Now()
+	requestedAt := time.Now()
 	l, err := s.host.TakeSnapshot(ctx)
-	return snapshotResult{l, asked, err}
+	return snapshotResult{l, requestedAt, err}
 }
 
 // PrefetchSnapshot takes the snapshot for the first sync. It must be called exactly once, and may be called before the ledger has been

@@ -23,7 +23,8 @@ import (
 
 // This file handles a topic that exists on the destination before the ledger has any entry for it.
 
-// needsFailback is the reason for refusing a topic that may be truncated only with an operator's consent.
+// needsFailback is the reason for refusing a topic that may have diverged records. Mirroring would hide them, so it waits for an operator's
+// failback.
 const needsFailback = "needs_failback"
 
 // takeOver decides whether the mirror may write into a topic that already exists on the destination. Each partition must meet one of these
@@ -41,10 +42,11 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	if self == "" {
 		return ErrPending // the destination's cluster id is not known yet
 	}
-	// The instance that mirrors partition 0 stores the topic id's note before the partitions' entries. So a topic that has only this note
-	// may be a copy whose ledger entries this instance has not read yet.
+	// For a new copy, the topic id that clients see is written to the ledger before the partitions' entries. If only the id is present, the
+	// topic may be a copy whose entries this instance has not read yet. So read the rest of the ledger first.
 	if view := s.local.View; ledger.TopicIDNote.Find(view, name) != nil && !view.HasTopic(name) {
-		if _, err := s.currentLedger(ctx, time.Now()); err != nil { // After any refusal, takeOverUnlessBegun checks for those entries.
+		if _, err := s.currentLedger(ctx, time.Now()); err != nil {
+			// If the topic is refused, takeOverUnlessBegun checks whether the partitions' entries have appeared.
 			return err
 		}
 	}
@@ -79,9 +81,9 @@ func (s *Syncer) takeOver(ctx context.Context, t *Topic, have *kadm.TopicDetail,
 	return s.checkLocalRecords(ctx, now, t, have, dropped, sourceStates)
 }
 
-// checkLocalRecords is the part of takeOver that needs an up-to-date ledger, because it relies on the absence of entries: for example, that
-// there is no front, or no failover without a switch's fence. dropped has the partitions with --discard-local. sourceStates has the other
-// partitions' states in the source's ledger.
+// checkLocalRecords is the part of takeOver that checks whether the destination's topic has records that mirroring would wrongly hide. It
+// needs an up-to-date ledger, because it draws conclusions from missing entries, such as that the mirror has no front. dropped has the
+// partitions with --discard-local. sourceStates has the other partitions' states in the source's ledger.
 func (s *Syncer) checkLocalRecords(
 	ctx context.Context,
 	now ledger.SyncedView,
@@ -92,7 +94,8 @@ func (s *Syncer) checkLocalRecords(
 ) error {
 	name := t.Source.Topic
 	self := s.local.Instance.ClusterID()
-	if len(sourceStates) > 0 && s.isDeletedOriginal(have) { // The deletion note has only just been read from the source's ledger.
+	if len(sourceStates) > 0 && s.isDeletedOriginal(have) {
+		// Clients have deleted this topic on the source, which this instance has only just read from the source's ledger.
 		return ErrPending
 	}
 	if len(sourceStates) > 0 && s.frontUsesLocal(now.View(), name) {
@@ -110,11 +113,12 @@ func (s *Syncer) checkLocalRecords(
 	t.takenOver = map[int32]bool{}
 	us := epoch.Identity{Cluster: self, TopicID: epochstate.IDText(ledger.ID(have.ID))}
 	for p := range full {
-		// If the source's copy was empty at the failover, it has no last mirrored epoch and offset. The topic on this cluster is still its
-		// origin.
+		// Normally the source's ledger shows up to which leader epoch and offset the source mirrored this partition. That position is
+		// missing if the source's copy was still empty at the failover. The partition is then accepted anyway, because the source's copy
+		// was made from it.
 		leftEmpty := sourceStates[p].From == self && t.Source.ID == have.ID && now.ClientLocation(s.o.Name).Unfenced
 		if !dropped[p] && !leftEmpty && epoch.ValidPair(sourceStates[p].PairsNow(epochstate.IDText(ledger.ID(t.Source.ID))), us).None() {
-			// No last mirrored epoch and offset prove that the source shares these records, so mirroring into the partition would drop them
+			// The source's ledger doesn't show that the source ever mirrored these records. So mirroring into the partition would drop them
 			// all.
 			return refuse("foreign_topic",
 				"topic %s exists on the destination with %d offsets of another origin and is left alone: "+
@@ -122,7 +126,8 @@ func (s *Syncer) checkLocalRecords(
 				name, records, problem.Run("failback --mirror", s.o.Name, "--topic", name, "--discard-local"))
 		}
 		if !dropped[p] && !s.mayTruncate(now, name, p) {
-			// The truncation could hide records that exist nowhere else, so it waits for an operator's failback (W25).
+			// Mirroring would truncate the log, and could hide records that exist nowhere else. So it waits for an operator's failback
+			// (W25).
 			return refuse(needsFailback,
 				"the clients left this cluster in a failover, so topic %s may have records that the source lacks: %s hides them, and lets it follow",
 				name, problem.Run("failback --all"))
@@ -168,9 +173,11 @@ func (s *Syncer) frontUsesLocal(view *ledger.View, topic string) bool {
 	// theirs is the source's own ledger. If that ledger says that the clients are on its own cluster, they are on the source.
 	parts := []*ledger.Partition{theirs.Partition(topic, 0)}
 	if parts[0] == nil {
-		// The source's copy may have just been deleted. The other topics then show which mirror copies from this cluster.
+		// The source's ledger has no entry for the topic, perhaps because the source's copy was just deleted. So the other topics' entries
+		// are used to find the mirror that copies from this cluster.
 		parts = theirs.All()
-		// A peer has no front of its own, so only the source's ledger shows which cluster the wave's clients use.
+		// The Lockstep that mirrors in the opposite direction may have no front of its own. Only the source's ledger then shows which
+		// cluster the wave's clients use.
 		moved := theirs.HasFront(s.o.Name, now) && theirs.ClientLocation(s.o.Name).OnThisCluster
 		if (ours || moved) && s.o.IsSiblingWave != nil {
 			// This wave's fronts pass clients to the source, so the topics of the other waves are ignored.
@@ -195,8 +202,10 @@ func loopError() error {
 }
 
 // WouldLoop reports whether the source's topic is a copy that the source's Lockstep mirrors from this cluster. Mirroring the topic back
-// would create a loop. The result is also true for a failed-over copy while a front still passes the clients to this cluster, because those
-// clients may have deleted the topic on this cluster.
+// would create a loop.
+//
+// The result is also true if that copy has failed over, but a front still passes the clients to this cluster. Those clients may have
+// deleted the topic on this cluster, and mirroring would bring it back.
 func (s *Syncer) WouldLoop(ctx context.Context, topic string, since time.Time) bool {
 	_, proxied := s.sourceLedger.Followed()
 	if !proxied {
@@ -269,8 +278,8 @@ func (s *Syncer) describeDestination(ctx context.Context, have *kadm.TopicDetail
 	return &Copy{ID: have.ID, Compacted: cs[have.Topic].Compacted()}, nil
 }
 
-func partitionCountError(topic string, here, there int) error {
+func partitionCountError(topic string, dstCount, srcCount int) error {
 	return refuse("partition_count",
 		"topic %s has %d partitions on the destination but %d on the source: partitions can't be taken away; "+
-			"delete the destination's topic, or add partitions on the source", topic, here, there)
+			"delete the destination's topic, or add partitions on the source", topic, dstCount, srcCount)
 }

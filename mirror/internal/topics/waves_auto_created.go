@@ -61,7 +61,7 @@ func (s *Syncer) refuseAutoCreated(ctx context.Context, t *Topic) error {
 		return refuse(fault.Loop, "a client has only named it there, and it will live where it is first written")
 	}
 	if wave := wavenote.Adopted(now.View())[name]; wave != "" && wave != s.o.Name {
-		// This instance's topic filter is about to exclude the topic too.
+		// The topic belongs to another wave. This instance's topic filter will omit the topic too, once it has been updated.
 		return refuse(fault.Loop, "wave %s has just adopted it", wave)
 	}
 	return err

@@ -6,14 +6,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/kconn"
 )
 
-// Replay rebuilds a partition's transaction buffer from the spool entries of the instances that mirrored the partition earlier. The buffer
-// holds the records that were fetched from the source and are not yet in the destination's log. Replay keeps none of the batches in memory.
+// Replay rebuilds a partition's transaction buffer from the spool, where the instances that mirrored the partition earlier have stored it.
+// The buffer holds the records that were fetched from the source and are not yet in the destination's log. Replay keeps none of the batches
+// in memory.
 //
 // Records that a front has acknowledged or shown must be recoverable from the standby alone, whichever instance mirrors the partition by
-// then (Z3). So the result extends as far as any earlier buffer that its instance could still report as safe.
+// then (Z3). So the result extends as far as any earlier instance could still report records as safely copied.
 //
-// The entries of these buffers are not simply in order. The last entry of an evicted instance can arrive after the next instance has read
-// the spool, and the next instance then writes the same offsets again, in different pieces. An instance can also start a new buffer at the
+// The spool's entries are not simply in order. An instance that has lost the partition can write its last entry after the next instance has
+// read the spool. The next instance then writes the same offsets again, in different pieces. An instance can also start a new buffer at the
 // end of the destination's log, while the instance after it continues the older buffer.
 type Replay struct {
 	Pool   *kconn.Pool
@@ -22,16 +23,17 @@ type Replay struct {
 	// PreferLongest selects an earlier buffer if it extends further than a buffer that was started later. The later buffer is still
 	// selected if it has a newer leader epoch.
 	PreferLongest bool
-	NeedsRelease  bool // as in [Response]
+	NeedsRelease  bool // NeedsRelease makes ended transactions wait for [Buffer.Release].
 
 	// w is the buffer that is being built. longest is the best buffer from before an instance started a new buffer.
-	w, longest *TxnBuffer
+	w, longest *Buffer
 	forks      []fork
-	forked     bool // a fork was added during this pass over the spool
+	forked     bool // an unclean leader election was found during this pass over the spool
 }
 
-// fork is a point at which the source's log diverged in an unclean leader election, as found while reading the spool. It marks the earlier
-// spool entries that have lost records as invalid.
+// fork is a point at which the source's log diverged in an unclean leader election, as found while reading the spool. at is the spool
+// offset of the entry that revealed the election. Earlier entries are ignored if they extend beyond the source offset from, because the
+// source has lost those records.
 type fork struct{ at, from int64 }
 
 // Add processes the spool's next entry, which is at the spool offset at. It reports whether the entry is part of the buffer.
@@ -79,7 +81,7 @@ func (r *Replay) Restart() bool {
 }
 
 // Result returns the rebuilt buffer, or nil if no entry continues the destination's log.
-func (r *Replay) Result() *TxnBuffer {
+func (r *Replay) Result() *Buffer {
 	l := r.longest
 	if !r.PreferLongest || l == nil {
 		return r.w
@@ -123,13 +125,13 @@ func (e Entry) extendsLog(end int64, epoch int32) bool {
 }
 
 // extends reports whether the entry continues the buffer w beyond its end, without a gap. w may be nil.
-func (e Entry) extends(w *TxnBuffer) bool {
+func (e Entry) extends(w *Buffer) bool {
 	return w != nil && e.From <= w.end && e.extendsLog(w.end, w.epoch)
 }
 
 // divergesFrom reports whether the entry has a newer leader epoch than the buffer w, at an offset that both contain. If so, the source has
 // replaced the buffer's last records in an unclean leader election. w may be nil.
-func (e Entry) divergesFrom(w *TxnBuffer) bool {
+func (e Entry) divergesFrom(w *Buffer) bool {
 	if w == nil {
 		return false
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // replayed is the window that the owner of a protected partition makes of a spool, or nil.
-func replayed(spool []Entry, start Start) *TxnBuffer {
+func replayed(spool []Entry, start Start) *Buffer {
 	r := Replay{Pool: &kconn.Pool{}, Budget: &Budget{}, Start: start, PreferLongest: true}
 	for again := true; again; again = r.Restart() {
 		for at, e := range spool {
@@ -34,7 +34,7 @@ func TestZ3OwnersShareASpool(t *testing.T) {
 			position, promised int64
 		)
 		at := func() Start { return Start{Offset: position, Floor: position} }
-		begin := func() *TxnBuffer { return New(&kconn.Pool{}, &Budget{}, at(), false) }
+		begin := func() *Buffer { return New(&kconn.Pool{}, &Budget{}, at(), false) }
 		w := begin()
 		t.Repeat(map[string]func(*rapid.T){
 			"fetch": func(t *rapid.T) {

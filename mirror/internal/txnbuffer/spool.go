@@ -33,20 +33,20 @@ type loadedEntry struct {
 }
 
 // Overdue reports whether the buffer has a batch in memory that arrived before the given time, and that still waits for a transaction.
-func (w *TxnBuffer) Overdue(before time.Time) bool {
+func (w *Buffer) Overdue(before time.Time) bool {
 	limit := w.Limit()
 	i := sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > limit })
 	return i < len(w.segments) && w.segments[i].began.Before(before)
 }
 
 // unspooled returns the segments that are not yet in the spool.
-func (w *TxnBuffer) unspooled() []segment {
+func (w *Buffer) unspooled() []segment {
 	end := w.SpooledEnd()
 	return w.segments[sort.Search(len(w.segments), func(i int) bool { return w.segments[i].next > end }):]
 }
 
 // Unspooled returns the size of the batches that are not yet in the spool.
-func (w *TxnBuffer) Unspooled() (size int) {
+func (w *Buffer) Unspooled() (size int) {
 	for _, s := range w.unspooled() {
 		size += len(s.data)
 	}
@@ -54,8 +54,8 @@ func (w *TxnBuffer) Unspooled() (size int) {
 }
 
 // NextEntry returns a spool entry with a copy of the oldest batches that are not yet in the spool, or false if there are none. The batches
-// stay in memory until [TxnBuffer.MarkSpooledAndFree] is called.
-func (w *TxnBuffer) NextEntry() (Entry, bool) {
+// stay in memory until [Buffer.MarkSpooledAndFree] is called.
+func (w *Buffer) NextEntry() (Entry, bool) {
 	segments := w.unspooled()
 	if len(segments) == 0 {
 		return Entry{}, false
@@ -81,17 +81,17 @@ func (w *TxnBuffer) NextEntry() (Entry, bool) {
 }
 
 // MarkSpooledAndFree records that the entry e was written to the spool at the offset at, and frees the memory of its batches.
-func (w *TxnBuffer) MarkSpooledAndFree(e Entry, at int64) {
+func (w *Buffer) MarkSpooledAndFree(e Entry, at int64) {
 	w.MarkSpooled(e, at)
 	w.free(e.Next)
 }
 
 // Evict frees the memory of the batches that are also in the spool.
-func (w *TxnBuffer) Evict() { w.free(w.SpooledEnd()) }
+func (w *Buffer) Evict() { w.free(w.SpooledEnd()) }
 
 // SpoolProgress returns two source offsets. The buffer has been written to the spool up to end. Every transaction that begins below stable
-// also has its marker in the spool. Unlike the result of [TxnBuffer.SpooledEnd], both offsets remain after [TxnBuffer.Trim].
-func (w *TxnBuffer) SpoolProgress() (end, stable int64) {
+// also has its marker in the spool. Unlike the result of [Buffer.SpooledEnd], both offsets remain after [Buffer.Trim].
+func (w *Buffer) SpoolProgress() (end, stable int64) {
 	if w.spoolProgress.end == w.end && !w.txns.anyForced() {
 		w.spoolProgress.stable = max(w.spoolProgress.stable, w.markersEnd())
 	}
@@ -99,7 +99,7 @@ func (w *TxnBuffer) SpoolProgress() (end, stable int64) {
 }
 
 // MarkSpooled records that the entry e was written to the spool at the offset at. The entry's batches stay in memory.
-func (w *TxnBuffer) MarkSpooled(e Entry, at int64) {
+func (w *Buffer) MarkSpooled(e Entry, at int64) {
 	w.spoolProgress.end = e.Next
 	w.spoolProgress.stable = max(w.spoolProgress.stable, e.Whole)
 	if e.Next <= w.start.Offset {
@@ -114,7 +114,7 @@ func (w *TxnBuffer) MarkSpooled(e Entry, at int64) {
 
 // Spooled returns the spool offset of the buffer's oldest entry, and the total size of its entries. The size is 0 if the buffer has no
 // entry in the spool. w may be nil.
-func (w *TxnBuffer) Spooled() (oldest, size int64) {
+func (w *Buffer) Spooled() (oldest, size int64) {
 	if w == nil || len(w.spooled) == 0 {
 		return 0, 0
 	}
@@ -124,17 +124,17 @@ func (w *TxnBuffer) Spooled() (oldest, size int64) {
 }
 
 // SpooledEnd returns the source offset at which the buffer's last entry in the spool ends, or -1 if there is no entry. w may be nil.
-func (w *TxnBuffer) SpooledEnd() int64 {
+func (w *Buffer) SpooledEnd() int64 {
 	if w == nil || len(w.spooled) == 0 {
 		return -1
 	}
 	return w.spooled[len(w.spooled)-1].Next
 }
 
-// Load gives the buffer the batches of a spool entry that [TxnBuffer.Read] has reported as missing.
-func (w *TxnBuffer) Load(s SpoolRef, batches []byte) { w.loaded = loadedEntry{s, batches} }
+// Load gives the buffer the batches of a spool entry that [Buffer.Read] has reported as missing.
+func (w *Buffer) Load(s SpoolRef, batches []byte) { w.loaded = loadedEntry{s, batches} }
 
-func (w *TxnBuffer) spoolRefAt(offset int64) (SpoolRef, bool) {
+func (w *Buffer) spoolRefAt(offset int64) (SpoolRef, bool) {
 	i := sort.Search(len(w.spooled), func(i int) bool { return w.spooled[i].Next > offset })
 	if i == len(w.spooled) {
 		return SpoolRef{}, false

@@ -1,5 +1,5 @@
-// Package txnbuffer implements the transaction buffer. The buffer holds the end of a source partition that has been fetched and is not yet on
-// the destination, including open transactions.
+// Package txnbuffer implements the transaction buffer. The buffer holds the end of a source partition that has been fetched and is not yet
+// on the destination, including open transactions.
 //
 // When transactions overlap, there may be no offset below which all transactions are complete. A mirror that reads only committed records
 // then always shows a part of some transaction, and can't complete that transaction once the source is lost. The buffer releases a
@@ -8,7 +8,7 @@
 //
 // txn_buffer.go holds the batches, and txns.go tracks how each transaction ended. spool.go moves batches to the spool and back. replay.go
 // rebuilds a buffer from the spool alone, and zeroloss_txn.go lets zero_loss decide when a transaction is released. The package does no I/O
-// and reads no clock. A TxnBuffer is not safe for concurrent use.
+// and reads no clock. A Buffer is not safe for concurrent use.
 package txnbuffer
 
 import (
@@ -23,8 +23,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Budget is a memory limit that is shared by the buffers in which records wait for open transactions ([TxnBuffer]). All partitions of one
-// priority share a Budget, which also counts the bytes in use.
+// Budget is a shared memory limit for the buffers in which fetched records wait for open transactions to end ([Buffer]). It also counts the
+// bytes in use. All partitions of the same priority share one Budget.
 type Budget struct {
 	Limit int64
 	used  atomic.Int64
@@ -43,8 +43,8 @@ const (
 	guaranteedBytes = 256 << 10
 )
 
-// segment is one block of memory in a [TxnBuffer]. It holds the fetched batches for the source offsets [from, next), and is freed as a
-// whole.
+// segment is one block of memory in a [Buffer], where fetched records wait until they are on the destination. It holds the batches for the
+// source offsets [from, next), and is freed as a whole.
 type segment struct {
 	from, next int64
 	prevEpoch  int32 // the leader epoch of the batch before the segment
@@ -54,7 +54,8 @@ type segment struct {
 	sealed     bool // the segment is being written to the spool, and must not grow
 }
 
-// Start is the position in the source's log at which a [TxnBuffer] begins. The destination has all records below this position.
+// Start is the position in the source's log at which a [Buffer] of fetched records begins. The destination has all records below this
+// position.
 type Start struct {
 	Offset int64
 	// Floor is the end of the last record below Offset. Only markers and aborted records lie between Floor and Offset, and a recovery may
@@ -63,10 +64,10 @@ type Start struct {
 	Epoch int32 // the leader epoch at Offset-1, or -1
 }
 
-// TxnBuffer holds the records of one source partition that have been fetched and are not yet on the destination. It releases a
-// transaction's records only after the transaction's marker has been fetched, so that a failover can keep every transaction whole. The
-// records are in memory or in the spool.
-type TxnBuffer struct {
+// Buffer holds the records of one source partition that have been fetched and are not yet on the destination. It releases a transaction's
+// records only after the transaction's marker has been fetched, so that a failover can keep every transaction whole. The records are in
+// memory or in the spool.
+type Buffer struct {
 	pool   *kconn.Pool
 	budget *Budget
 
@@ -77,7 +78,7 @@ type TxnBuffer struct {
 	spooled       []SpoolRef                  // the older batches, which are in the spool
 	loaded        loadedEntry                 // the spool entry that was last read back
 	segments      []segment                   // the newer batches, which are in memory
-	spoolProgress struct{ end, stable int64 } // the results of [TxnBuffer.SpoolProgress]
+	spoolProgress struct{ end, stable int64 } // the results of [Buffer.SpoolProgress]
 
 	txns         txnTracker
 	stable       int64     // the source's last stable offset, or -1
@@ -85,6 +86,7 @@ type TxnBuffer struct {
 	lastProgress time.Time // when end last advanced, or was last at the high watermark
 	lastOverlap  time.Time // when a batch last arrived during another producer's open transaction
 	stableCheck  stableCheck
+	// whole is false while a transaction that began before the buffer's start may still be open.
 	whole        bool
 	txnsResolved bool
 	lastTxn      struct { // the end and the arrival time of the newest transactional batch
@@ -103,8 +105,8 @@ type stableCheck struct {
 }
 
 // New returns an empty buffer that begins at the position at. whole is true if no transaction is open at that position.
-func New(pool *kconn.Pool, budget *Budget, at Start, whole bool) *TxnBuffer {
-	return &TxnBuffer{
+func New(pool *kconn.Pool, budget *Budget, at Start, whole bool) *Buffer {
+	return &Buffer{
 		pool:        pool,
 		budget:      budget,
 		start:       at,
@@ -117,14 +119,14 @@ func New(pool *kconn.Pool, budget *Budget, at Start, whole bool) *TxnBuffer {
 }
 
 // Close frees the buffer's memory. w may be nil.
-func (w *TxnBuffer) Close() {
+func (w *Buffer) Close() {
 	if w != nil {
 		w.free(w.end)
 	}
 }
 
 // SetBudget moves the buffer's memory from its current budget to b. w may be nil.
-func (w *TxnBuffer) SetBudget(b *Budget) {
+func (w *Buffer) SetBudget(b *Budget) {
 	if w == nil {
 		return
 	}
@@ -136,7 +138,7 @@ func (w *TxnBuffer) SetBudget(b *Budget) {
 	w.budget = b
 }
 
-// Response is one partition's part of a Fetch response from the source, as it is added to a [TxnBuffer]. The Fetch began at the buffer's
+// Response is one partition's part of a Fetch response from the source, as it is added to a [Buffer]. The Fetch began at the buffer's
 // end.
 type Response struct {
 	Records      []byte
@@ -145,12 +147,12 @@ type Response struct {
 	Aborted      []kmsg.FetchResponseTopicPartitionAbortedTransaction
 	Stable, High int64
 	RequestedAt  time.Time // when the request was sent; the broker read Stable and High after this time
-	NeedsRelease bool      // NeedsRelease makes the transactions that end in this response wait for [TxnBuffer.Release].
+	NeedsRelease bool      // NeedsRelease makes the transactions that end in this response wait for [Buffer.Release].
 }
 
 // Add copies a response's batches into the buffer. It returns false if a transaction has ended, and the buffer can't find out whether it
 // was committed. The caller must then close the buffer, and fetch its records again with READ_COMMITTED.
-func (w *TxnBuffer) Add(a Response, now time.Time) bool {
+func (w *Buffer) Add(a Response, now time.Time) bool {
 	aborted := protocol.NewAbortedTxns(a.Aborted)
 	remaining := len(a.Records)
 	w.txns.needsRelease = a.NeedsRelease
@@ -197,15 +199,16 @@ func (w *TxnBuffer) Add(a Response, now time.Time) bool {
 }
 
 // observe advances the buffer's end past the batch b, and updates the transactions' states.
-func (w *TxnBuffer) observe(b protocol.Batch, committed bool) {
+func (w *Buffer) observe(b protocol.Batch, committed bool) {
 	w.txns.observe(b, committed)
 	w.end = b.NextOffset()
 	w.epoch = max(w.epoch, b.PartitionLeaderEpoch(), 0)
 }
 
-// closeMarkerless ends the open transactions whose markers will never arrive. A source that is itself served by Lockstep has such
-// transactions before the offset at which a failback truncated its log. The result has the same meaning as that of [TxnBuffer.Add].
-func (w *TxnBuffer) closeMarkerless(a Response, now time.Time) bool {
+// closeMarkerless ends the open transactions whose markers will never arrive. A source that is itself served by Lockstep can have such
+// transactions, before the offset at which a failback truncated its log. closeMarkerless returns false if the buffer can't find out whether
+// such a transaction was committed.
+func (w *Buffer) closeMarkerless(a Response, now time.Time) bool {
 	c := &w.stableCheck
 	if c.stable >= 0 && c.high < 0 {
 		if a.RequestedAt.Before(c.at) {
@@ -230,7 +233,7 @@ func (w *TxnBuffer) closeMarkerless(a Response, now time.Time) bool {
 }
 
 // store copies a batch into the buffer's memory. room is the number of bytes that are about to be stored, including b.
-func (w *TxnBuffer) store(b protocol.Batch, room int, now time.Time) {
+func (w *Buffer) store(b protocol.Batch, room int, now time.Time) {
 	n := len(w.segments)
 	if n == 0 || w.segments[n-1].sealed || len(w.segments[n-1].data)+len(b) > cap(w.segments[n-1].data) {
 		buf := w.pool.Get(max(len(b), minSegment, min(room, maxSegment)))
@@ -244,7 +247,7 @@ func (w *TxnBuffer) store(b protocol.Batch, room int, now time.Time) {
 }
 
 // free releases the segments that end at or below an offset.
-func (w *TxnBuffer) free(below int64) {
+func (w *Buffer) free(below int64) {
 	for len(w.segments) > 0 && w.segments[0].next <= below {
 		buf := w.segments[0].buf
 		w.budget.used.Add(-int64(buf.Cap()))
@@ -255,7 +258,7 @@ func (w *TxnBuffer) free(below int64) {
 }
 
 // Trim discards the batches below to, which the destination has acknowledged.
-func (w *TxnBuffer) Trim(to Start) {
+func (w *Buffer) Trim(to Start) {
 	if to.Offset <= w.start.Offset || to.Offset > w.end {
 		return
 	}
@@ -272,19 +275,19 @@ func (w *TxnBuffer) Trim(to Start) {
 }
 
 // End returns the offset at which the buffer ends, and at which the next Fetch must begin.
-func (w *TxnBuffer) End() int64 { return w.end }
+func (w *Buffer) End() int64 { return w.end }
 
 // Epoch returns the leader epoch of the last batch, or -1.
-func (w *TxnBuffer) Epoch() int32 { return w.epoch }
+func (w *Buffer) Epoch() int32 { return w.epoch }
 
 // Covers reports whether the buffer has all records from offset to the buffer's end. w may be nil.
-func (w *TxnBuffer) Covers(offset int64) bool {
+func (w *Buffer) Covers(offset int64) bool {
 	return w != nil && min(w.start.Floor, w.start.Offset) <= offset && offset <= w.end
 }
 
 // ReachedStable reports whether the buffer's end has reached the source's last stable offset. Only a READ_UNCOMMITTED Fetch then returns
 // more records (R1).
-func (w *TxnBuffer) ReachedStable() bool { return w.end >= w.stable }
+func (w *Buffer) ReachedStable() bool { return w.end >= w.stable }
 
 // MaxUnfetchedTime is how long records above the last stable offset may stay unfetched while no transactions overlap.
 const MaxUnfetchedTime = 250 * time.Millisecond
@@ -295,7 +298,7 @@ const overlapMemory = 30 * time.Second
 // NeedsUncommitted reports whether the mirror should fetch with READ_UNCOMMITTED, because committed records may lie above the last stable
 // offset. Otherwise a READ_COMMITTED Fetch is enough. Such a Fetch returns once for each commit, with the whole transaction, instead of
 // once for each batch (T7).
-func (w *TxnBuffer) NeedsUncommitted(now time.Time) bool {
+func (w *Buffer) NeedsUncommitted(now time.Time) bool {
 	if now.Sub(w.lastOverlap) < overlapMemory {
 		// A batch has recently arrived during another producer's open transaction. Such a batch can be committed while the other
 		// transaction stays open.
@@ -307,25 +310,25 @@ func (w *TxnBuffer) NeedsUncommitted(now time.Time) bool {
 
 // Limit returns the offset below which batches may be shown to clients. If a transaction's marker has not been fetched, the transaction's
 // first record and all later records must wait (R2).
-func (w *TxnBuffer) Limit() int64 { return w.txns.firstUnreleased(w.markersEnd()) }
+func (w *Buffer) Limit() int64 { return w.txns.firstUnreleased(w.markersEnd()) }
 
 // markersEnd returns the offset below which every transaction has its marker in the buffer.
-func (w *TxnBuffer) markersEnd() int64 { return w.txns.firstWithheld(min(w.end, w.stable)) }
+func (w *Buffer) markersEnd() int64 { return w.txns.firstWithheld(min(w.end, w.stable)) }
 
-// HasAllMarkers reports whether the buffer holds the marker of every transaction that has a record below [TxnBuffer.Limit].
-func (w *TxnBuffer) HasAllMarkers() bool { return w.whole && !w.txns.anyForced() }
+// HasAllMarkers reports whether the buffer holds the marker of every transaction that has a record below [Buffer.Limit].
+func (w *Buffer) HasAllMarkers() bool { return w.whole && !w.txns.anyForced() }
 
-// Drained reports whether the buffer has nothing for a failover at the offset at to do: no records to append, and no open transaction to
-// leave out.
-func (w *TxnBuffer) Drained(at int64) bool {
+// Drained reports whether a failover at the offset at would need nothing from the buffer. There are then no records to append, and no open
+// transaction to leave out.
+func (w *Buffer) Drained(at int64) bool {
 	return w.end == at && len(w.txns.open) == 0 && w.HasAllMarkers()
 }
 
-// Open returns the transactions that have no marker in the buffer, and those that [TxnBuffer.ResolveTxns] has discarded, oldest first.
-func (w *TxnBuffer) Open() []epoch.Txn { return w.txns.list() }
+// Open returns the transactions that have no marker in the buffer, and those that [Buffer.ResolveTxns] has discarded, oldest first.
+func (w *Buffer) Open() []epoch.Txn { return w.txns.list() }
 
 // AwaitsAny reports whether any of the given producers has an open transaction. w may be nil.
-func (w *TxnBuffer) AwaitsAny(producers map[int64]bool) bool {
+func (w *Buffer) AwaitsAny(producers map[int64]bool) bool {
 	if w != nil {
 		for id := range w.txns.open {
 			if producers[id] {
@@ -337,10 +340,10 @@ func (w *TxnBuffer) AwaitsAny(producers map[int64]bool) bool {
 }
 
 // Idle reports whether the source has had no transaction since the given time, and all earlier transactions are on the destination.
-func (w *TxnBuffer) Idle(since time.Time) bool {
+func (w *Buffer) Idle(since time.Time) bool {
 	switch {
 	case !w.whole || len(w.txns.open) > 0:
-		return false // A transaction is open. Or whole is false, so a transaction that began before the buffer's start may be open.
+		return false // A transaction is open, or one that began before the buffer's start may still be open.
 	case w.stable < w.end:
 		return false // The source's last stable offset is below the buffer's end, so a transaction may be open on the source.
 	case w.lastTxn.next > w.start.Offset:
@@ -353,7 +356,7 @@ func (w *TxnBuffer) Idle(since time.Time) bool {
 
 // Backlogged reports whether at least most bytes, from offset on, are ready to be written and wait only for the destination. If the budget
 // is used up, a single byte is enough.
-func (w *TxnBuffer) Backlogged(offset int64, most int) bool {
+func (w *Buffer) Backlogged(offset int64, most int) bool {
 	if w.budget.Used() > w.budget.Limit {
 		most = 1
 	}
@@ -367,7 +370,7 @@ func (w *TxnBuffer) Backlogged(offset int64, most int) bool {
 }
 
 // Full reports whether the batches that wait for transactions use more memory than the buffer is allowed.
-func (w *TxnBuffer) Full() bool {
+func (w *Buffer) Full() bool {
 	if w.budget.Used() <= w.budget.Limit {
 		return false
 	}
@@ -380,9 +383,9 @@ func (w *TxnBuffer) Full() bool {
 }
 
 // ForceRelease releases the transactions that the source has reported as committed, without waiting for their markers. It is for a buffer
-// that is full and has no spool, because the mirror would otherwise be stuck for ever. The result has the same meaning as that of
-// [TxnBuffer.Add].
-func (w *TxnBuffer) ForceRelease() bool {
+// that is full and has no spool, because the mirror would otherwise be stuck for ever. Like [Buffer.Add], it returns false if a transaction
+// has ended, and the buffer can't find out whether it was committed.
+func (w *Buffer) ForceRelease() bool {
 	w.txns.force()
 	return !w.txns.undecidedBelow(w.stable)
 }
@@ -392,8 +395,8 @@ func (w *TxnBuffer) ForceRelease() bool {
 // buffer changes.
 //
 // If the first batch is in the spool and not in memory, Read returns only missing, a reference to the spool entry. The caller must read
-// that entry, and pass it to [TxnBuffer.Load].
-func (w *TxnBuffer) Read(from, to int64, most int) (out []protocol.Batch, size int, missing *SpoolRef) {
+// that entry, and pass it to [Buffer.Load].
+func (w *Buffer) Read(from, to int64, most int) (out []protocol.Batch, size int, missing *SpoolRef) {
 	if from < w.start.Offset && w.start.Epoch >= 0 && from < to {
 		hole := protocol.HoleBatch(from, w.start.Offset, w.start.Epoch)
 		return []protocol.Batch{hole}, len(hole), nil

@@ -80,7 +80,7 @@ func (s source) answer(from int64, n int, committed bool) Response {
 }
 
 // read returns the offsets of the records in [from, to), and where the batches end.
-func read(w *TxnBuffer, spool []Entry, from, to int64) (offsets []int64, end int64) {
+func read(w *Buffer, spool []Entry, from, to int64) (offsets []int64, end int64) {
 	for {
 		batches, size, missing := w.Read(from, to, 200)
 		if missing != nil {

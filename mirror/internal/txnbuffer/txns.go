@@ -12,24 +12,24 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// txnTracker tracks which of the source's transactions in a [TxnBuffer] are open and which are aborted, so that only committed records are
+// txnTracker tracks which of the source's transactions in a [Buffer] are open and which are aborted, so that only committed records are
 // copied. It identifies a transaction by its producer id, because a producer has at most one open transaction in a partition.
 type txnTracker struct {
 	open    map[int64]openTxn
 	aborted map[int64][]offsetRange // the aborted offsets of each producer, in log order
 
-	needsRelease bool                 // an ended transaction waits for TxnBuffer.Release (zeroloss_txn.go)
-	unreleased   []zeroloss.LoggedTxn // ended transactions that wait for TxnBuffer.Release
+	needsRelease bool                 // an ended transaction waits for Buffer.Release (zeroloss_txn.go)
+	unreleased   []zeroloss.LoggedTxn // ended transactions that wait for Buffer.Release
 	dropped      []epoch.Txn          // unreleased transactions that a failover has discarded
 }
 
 // openTxn is a transaction on the source whose commit or abort marker the mirror has not fetched yet. It determines the offset from which
-// records must not be copied yet.
+// records must wait before they are copied.
 type openTxn struct {
 	first int64
 	epoch int16 // the producer epoch
-	// undecided is the offset of the transaction's first record that no READ_COMMITTED response has shown to be committed, or
-	// math.MaxInt64. Only the marker shows whether the records from that offset on are committed.
+	// undecided is the offset of the transaction's first record that is not yet known to be committed, or math.MaxInt64. Earlier records
+	// came in a READ_COMMITTED response. For the later records, only the marker shows the outcome.
 	undecided int64
 	forced    bool // the records below undecided are copied without waiting for the marker
 }
@@ -123,8 +123,8 @@ func (x *txnTracker) undecidedBelow(offset int64) bool {
 	return false
 }
 
-// closeBelow ends the open transactions that began below offset, which are known to be committed. If such a producer has later records that
-// are not known to be committed, these records become a new open transaction.
+// closeBelow ends the open transactions that began below offset. The caller knows that these are committed. The same producer may have
+// later records whose outcome is unknown, and these become a new open transaction.
 func (x *txnTracker) closeBelow(offset int64) {
 	for id, t := range x.open {
 		switch {

@@ -12,8 +12,8 @@ import (
 // the transaction must make the same decision about keeping it. So the transaction's outcome must first be stored in the zero-loss journal
 // (Z11).
 
-// Unreleased returns the transactions that have ended, and wait only for [TxnBuffer.Release]. w may be nil.
-func (w *TxnBuffer) Unreleased() []zeroloss.LoggedTxn {
+// Unreleased returns the transactions that have ended, and wait only for [Buffer.Release]. w may be nil.
+func (w *Buffer) Unreleased() []zeroloss.LoggedTxn {
 	if w == nil {
 		return nil
 	}
@@ -21,12 +21,12 @@ func (w *TxnBuffer) Unreleased() []zeroloss.LoggedTxn {
 }
 
 // HasUnreleased reports whether Unreleased would return any transaction. w may be nil.
-func (w *TxnBuffer) HasUnreleased() bool { return w != nil && len(w.txns.unreleased) > 0 }
+func (w *Buffer) HasUnreleased() bool { return w != nil && len(w.txns.unreleased) > 0 }
 
-// Release allows consumers to see the given transactions, which [TxnBuffer.Unreleased] has returned.
-func (w *TxnBuffer) Release(runs []zeroloss.LoggedTxn) {
-	free := make(map[zeroloss.LoggedTxn]bool, len(runs))
-	for _, r := range runs {
+// Release allows consumers to see the given transactions, which [Buffer.Unreleased] has returned.
+func (w *Buffer) Release(txns []zeroloss.LoggedTxn) {
+	free := make(map[zeroloss.LoggedTxn]bool, len(txns))
+	for _, r := range txns {
 		free[r] = true
 	}
 	w.txns.unreleased = slices.DeleteFunc(w.txns.unreleased, func(r zeroloss.LoggedTxn) bool { return free[r] })
@@ -34,11 +34,11 @@ func (w *TxnBuffer) Release(runs []zeroloss.LoggedTxn) {
 
 // ResolveTxns decides, for a failover, about each transaction that is still open or unreleased. The transaction is kept if keeps returns
 // true, and is otherwise discarded. No response may be added to the buffer afterwards.
-func (w *TxnBuffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
+func (w *Buffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool) {
 	x := &w.txns
 	for id, t := range x.open {
-		run := zeroloss.LoggedTxn{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
-		if keeps(run, w.end) {
+		txn := zeroloss.LoggedTxn{Identity: zeroloss.Identity{Producer: id, Epoch: t.epoch}, First: t.first, Marker: zeroloss.NoMarker}
+		if keeps(txn, w.end) {
 			delete(x.open, id)
 		}
 	}
@@ -59,7 +59,7 @@ func (w *TxnBuffer) ResolveTxns(keeps func(r zeroloss.LoggedTxn, end int64) bool
 }
 
 // TxnsResolved reports whether ResolveTxns has been called.
-func (w *TxnBuffer) TxnsResolved() bool { return w.txnsResolved }
+func (w *Buffer) TxnsResolved() bool { return w.txnsResolved }
 
 // firstUnreleased returns the lowest first offset of the transactions that wait for their release, or limit if limit is lower.
 func (x *txnTracker) firstUnreleased(limit int64) int64 {

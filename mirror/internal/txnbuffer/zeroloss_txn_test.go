@@ -12,7 +12,7 @@ import (
 )
 
 // gated has two committed transactions, a plain record and two open transactions.
-func gated(t *testing.T) *TxnBuffer {
+func gated(t *testing.T) *Buffer {
 	s := source{
 		{producer: 1},
 		{producer: 1, marker: true, commit: true},

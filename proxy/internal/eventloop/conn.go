@@ -19,9 +19,9 @@ type Conn interface {
 	// SetReading resumes or pauses reading. During a pause, incoming bytes stay in the socket, so nothing is lost. If a callback pauses
 	// reading, the handler gets no more data until reading resumes.
 	SetReading(on bool)
-	// Finish closes the connection gracefully, without further callbacks. It sends the buffered bytes and shuts down the writing side. Then
-	// it discards input until the peer closes. The reason is that closing a socket with unread bytes resets the connection, which may
-	// destroy data that the peer has not read. Finish aborts the connection if there is no progress for the duration linger.
+	// Finish closes the connection gracefully, without further callbacks. It sends the buffered bytes, shuts down the writing side, and
+	// then discards input until the peer closes. Closing a socket with unread input would reset the connection, and could destroy data that
+	// the peer has not read. Finish aborts the connection if there is no progress for the duration linger.
 	Finish(linger time.Duration)
 	// OnClose calls f once, when the connection closes. If the connection is already closed, f is called immediately.
 	OnClose(f func())
@@ -34,7 +34,7 @@ type Conn interface {
 // it.
 type NetConn interface {
 	Conn
-	// Attach registers the connection with l. It must be called on l.
+	// Attach registers the connection with the loop l. It must be called on l's goroutine.
 	Attach(l *Loop, h Handler, in, sent Counter) error
 	// Discard closes a connection that was never attached.
 	Discard()

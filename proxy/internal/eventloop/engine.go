@@ -45,8 +45,8 @@ type Loop struct {
 	poller *poller // same object as events, or nil on a simulated network
 	conns  map[int]*sockConn
 
-	// lastFakeFD is the number that was last given to an in-memory socket in place of an fd. These numbers are negative, so they can't
-	// collide with real fds.
+	// lastFakeFD is the number that was last given to an in-memory socket in place of a file descriptor. These numbers are negative, so
+	// they can't collide with real descriptors.
 	lastFakeFD int
 
 	connClosed chan<- struct{} // signalled when a connection closes
@@ -214,8 +214,8 @@ func (l *Loop) trigger(f func() error) bool {
 	return l.events.Trigger(f) == nil
 }
 
-// postLast queues the task that ends the loop. Tasks that were queued earlier still run. Later tasks are refused, so a goroutine that has
-// just dialled a connection learns that it must close the socket itself.
+// postLast queues the task that ends the loop. Tasks that were queued earlier still run, and later tasks are refused. So a goroutine that
+// has just dialled a connection gets false from Post, and closes the socket itself.
 func (l *Loop) postLast(f func() error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -16,7 +16,8 @@ type HandshakeLimiter chan struct{}
 // NewHandshakeLimiter returns a limiter, which all connections of a proxy should share.
 func NewHandshakeLimiter() HandshakeLimiter { return make(HandshakeLimiter, runtime.GOMAXPROCS(0)) }
 
-// Run performs the TLS handshake of tc, which must use pipe as its connection. The handshake computes only while it has a slot.
+// Run performs the TLS handshake of tc, which must use pipe as its connection. The handshake computes only while it has one of the
+// limiter's slots.
 func (h HandshakeLimiter) Run(ctx context.Context, tc *tls.Conn, pipe *TLSPipe) error {
 	c := &pacedConn{conn: pipe.Conn, ctx: ctx, slots: h}
 	pipe.peer = c
@@ -30,12 +31,12 @@ func (h HandshakeLimiter) Run(ctx context.Context, tc *tls.Conn, pipe *TLSPipe) 
 	return tc.HandshakeContext(ctx)
 }
 
-// maxSlotTime is how long a handshake may keep its slot without reading or writing. The limit is needed because a callback of the
-// tls.Config may block.
+// maxSlotTime is how long a handshake may keep its slot in the [HandshakeLimiter] without reading or writing. The limit is needed because a
+// callback of the tls.Config may block.
 const maxSlotTime = 50 * time.Millisecond
 
-// pacedConn wraps a connection during its TLS handshake. It releases the handshake's slot in the [HandshakeLimiter] during each read and
-// write, so that a handshake which waits for the network doesn't delay others.
+// pacedConn wraps a connection during its TLS handshake, when a [HandshakeLimiter] limits how many handshakes compute at once. It releases
+// the handshake's slot during each read and write, so that waiting for the network doesn't delay other handshakes.
 type pacedConn struct {
 	conn  net.Conn
 	ctx   context.Context

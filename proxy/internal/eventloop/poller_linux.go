@@ -29,11 +29,11 @@ type poller struct {
 	tasks []func() error
 }
 
-// pollEvents is the most events that one epoll_wait returns.
+// pollEvents is the maximum number of events that one epoll_wait returns.
 const pollEvents = 256
 
-// maxBusyPolls is the number of consecutive polls with events after which a loop polls with ordinary system calls instead of those of
-// [rawio]. Ordinary system calls let the runtime preempt the busy loop.
+// maxBusyPolls is the number of consecutive polls with events after which a loop counts as busy. A busy loop polls with ordinary system
+// calls instead of [rawio]'s raw calls, so that the Go runtime can preempt the loop.
 const maxBusyPolls = 8
 
 func openPoller() (*poller, error) {
@@ -95,8 +95,8 @@ func (p *poller) Polling(event func(fd int, ev netpoll.IOEvent, flags netpoll.IO
 	var events [pollEvents]unix.EpollEvent
 	var n, busy int
 	var failed error
-	// The runtime watches the epoll set edge-triggered. It arms its wait first and then calls poll, and it parks the goroutine only if poll
-	// finds no event.
+	// The Go runtime watches the epoll set in edge-triggered mode. No event is missed, because the runtime prepares its wait before it
+	// calls poll. The runtime parks the goroutine only if poll finds no event.
 	poll := func(uintptr) bool {
 		for {
 			busy++

@@ -202,7 +202,8 @@ func (c *tlsConn) OnDrained(Conn) {
 	}
 }
 
-// OnEOF accepts a connection that ends without TLS's close_notify. The handler detects an incomplete frame by its length.
+// OnEOF treats a close without TLS's close_notify as a normal end. This is safe, because the handler detects an incomplete frame by its
+// length.
 func (c *tlsConn) OnEOF(_ Conn, err error) {
 	switch {
 	case c.h == nil:

@@ -1,8 +1,9 @@
 // Package guard keeps clients from changing Lockstep's own topics, group and transactional ids in the cluster behind a listener. Clients
-// may still read all of them. This rule needs no ledger, so it also applies on a front that leads to the source, where these names belong
-// to a second Lockstep (the peer).
+// may still read all of them. This rule needs no ledger, so it also applies on a front that leads to the source. On the source, these names
+// belong to a second Lockstep.
 //
-// While only some waves of a source have moved, the package also refuses requests for topics and groups whose home is the other cluster.
+// While only some waves of a source have moved, each topic and group lives on one cluster, its home. The package then also refuses requests
+// for topics and groups whose home is the other cluster.
 //
 //   - guard.go says which APIs can change Lockstep's own resources, and removes the refused part from a request.
 //   - request_filter.go finds the refused part and builds its response, by the names of kmsg's fields.
@@ -33,8 +34,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// nameScope is a set of flags that say where a Kafka request has the names of the topics, groups or transactional ids that it changes. The
-// guard uses it to find the names that it must check.
+// nameScope is a set of flags that say where in a Kafka request the affected topics, groups or transactional ids are named. The guard uses
+// it to find the names that it must check before a client may change anything.
 type nameScope uint8
 
 const (
@@ -47,8 +48,8 @@ const (
 	scopeListed
 )
 
-// scopeOf returns where the requests of an API name what they change. It returns 0 for Produce, and for APIs that can't change Lockstep's
-// own resources. TestOwnNamesReachOnlyReaders lists those APIs.
+// scopeOf returns where an API's requests have the names of the resources that they change. It returns 0 for Produce, and for APIs that
+// can't change Lockstep's own resources. TestOwnNamesReachOnlyReaders lists those APIs.
 func scopeOf(key int16) nameScope {
 	switch kmsg.Key(key) {
 	case kmsg.OffsetCommit, kmsg.OffsetDelete, kmsg.JoinGroup, kmsg.SyncGroup, kmsg.Heartbeat, kmsg.LeaveGroup,
@@ -69,7 +70,8 @@ func scopeOf(key int16) nameScope {
 }
 
 const (
-	// leadingBytes is enough bytes for a string's length field, and for enough of the string to recognise one of Lockstep's own names.
+	// leadingBytes is how much of a request's body is needed to recognise one of Lockstep's own names at its start. It covers the string's
+	// length field and the name's prefix.
 	leadingBytes = 5 + len(ledger.TransactionalIDPrefix)
 	// deleteByIDVersion is the first version of DeleteTopics with topic ids.
 	deleteByIDVersion = 6
@@ -253,8 +255,8 @@ const (
 	lookupByIDVersion     = 12
 )
 
-// filterDeleteTopics refuses the deletion of Lockstep's own topics. It looks the request's topic ids up at the broker, because
-// [OwnTopicIDs] may not have a new topic yet.
+// filterDeleteTopics refuses the deletion of Lockstep's own topics. It looks the request's topic ids up at the broker, because the cache
+// [OwnTopicIDs] may lack a newly created topic.
 func filterDeleteTopics(x Exchange, q *kmsg.DeleteTopicsRequest) {
 	names := map[[16]byte]string{}
 	topic := func(name string, id [16]byte) *refusal {

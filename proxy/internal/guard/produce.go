@@ -20,8 +20,9 @@ import (
 //
 // The scanner parses every request that Kafka accepts. Its result is undefined for a request that Kafka refuses as malformed.
 type ProduceScanner struct {
-	// Usage tracks the topics that the connection's client writes. The scanner looks each topic up in Usage, unless the topic is in Closed.
-	// Closed has the topics that accept no writes on the source, because they have moved or are moving. Either field may be nil.
+	// Usage tracks which topics the connection's client writes. Closed lists the topics that accept no writes on the source, because they
+	// have moved or are moving to the destination. The scanner looks a topic up in Usage only if the topic is not in Closed. Either field
+	// may be nil.
 	Usage  UsageTracker
 	Closed *waves.Rules
 	// Writer is called for each topic that is not refused, and for the topic's records, before the broker can act on them. It may be nil.
@@ -30,15 +31,16 @@ type ProduceScanner struct {
 	OnTopic func(byID bool, topic []byte)
 	// NewFacts lists the topics and the transactional id of this request that Usage doesn't have yet.
 	NewFacts []waves.Fact
-	// Homes and TopicNames are set by the caller for each request of a client that has moved. The scanner then sets NeedsHome if a topic
-	// may not belong to a cluster yet. Such a request must go through [Handle].
+	// Homes and TopicNames are set by the caller for each request of a client that has moved to the destination. Homes says on which
+	// cluster each topic lives. The scanner sets NeedsHome if a topic may not belong to a cluster yet, and the request must then go through
+	// [Handle].
 	Homes      waves.Homes
 	TopicNames *TopicNameCache
 	NeedsHome  bool
 
 	extraCheck func(byID bool, topic []byte) *refusal // optional check of the topics that pass all other checks
 
-	lastAdmitted []byte       // the last topic that Usage already had; most requests repeat it
+	lastAdmitted []byte       // the last topic that Usage was already tracking; most requests repeat this topic
 	lastClosed   *waves.Rules // value of Closed when lastAdmitted was set
 
 	ids     *OwnTopicIDs
@@ -70,8 +72,8 @@ type WriteObserver interface {
 	OnWriteRecords(ledger.RecordCount)
 }
 
-// refusedTopic is a topic of a Produce request that the guard has refused. It holds what is needed to put the refusal into the response:
-// the requested name, the altered name that the broker got, and the partitions.
+// refusedTopic is a topic of a Produce request that the client must not write. The proxy alters the topic's name in the request, so that
+// the broker writes nothing. refusedTopic holds both names and the partitions, to put the right name and error into the response.
 type refusedTopic struct {
 	refusal    *refusal
 	requested  topicRef
@@ -371,8 +373,8 @@ func (p *ProduceScanner) checkTopic(text []byte, last *byte) {
 		p.topicRefusal = checkOwnTopic(string(text))
 	}
 	if p.topicRefusal == nil && p.Usage != nil {
-		// The topic is not refused so far, but it may be in Closed, or be new to Usage. Most requests repeat the last admitted topic, which
-		// needs no second look-up as long as Closed has not changed.
+		// The topic is not refused so far, but it may have moved away (Closed), or may not be tracked yet (Usage). Most requests repeat the
+		// last admitted topic. That topic needs no second look-up as long as Closed has not changed.
 		justAdmitted := p.lastClosed == p.Closed && string(p.lastAdmitted) == string(text)
 		if !justAdmitted {
 			p.topicRefusal = p.admitTopic(byID, text)

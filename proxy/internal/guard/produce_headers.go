@@ -10,9 +10,10 @@ import (
 // The proxy uses them to track producers' sequence numbers. Unlike [ProduceScanner], it changes no byte.
 type HeaderScanner struct {
 	scanner ProduceScanner
+	// next is the batch header that is being read.
 	next    held.BatchHeader
-	size    int // size of the partition's records that begin with the header next
-	missing int // bytes of the header next that have not been read yet
+	size    int // size of the current partition's records, including the batch header
+	missing int // bytes of the current batch header that have not been read yet
 	found   []held.BatchHeader
 }
 

@@ -23,7 +23,7 @@ type refusal struct {
 	fromBroker bool   // the broker would return the same error, and why is the broker's message
 
 	about        resourceRef
-	byHome       bool // the refusal concerns which cluster is the topic's or group's home
+	byHome       bool // the refusal is about which cluster the topic or group lives on
 	wrongCluster bool // the refusal shows that the client uses the wrong cluster
 }
 
@@ -207,7 +207,7 @@ func copyKeys(q, a reflect.Value) {
 	}
 }
 
-// assign sets to to the value of from. Either of them may be a pointer, because some of Kafka's strings are nullable.
+// assign copies the value of the argument from into the argument to. Either may be a pointer, because some of Kafka's strings are nullable.
 func assign(to, from reflect.Value) {
 	from = reflect.Indirect(from)
 	if !from.IsValid() {
@@ -251,8 +251,8 @@ func fillRefusal(q, a reflect.Value, no *refusal) {
 	}
 }
 
-// mergeResponses adds the entries of the guard's response, own, to the broker's response, all. If both have an entry for the same producer
-// or transaction, the two entries are merged.
+// mergeResponses adds the entries of own, which is the guard's response, to all, which is the broker's response. If both responses have an
+// entry for the same producer or transaction, the two entries are merged.
 func mergeResponses(own, all reflect.Value) {
 	for _, list := range listFields() {
 		from := own.FieldByName(list)

@@ -33,8 +33,8 @@ func (t topicRights) denies(op kmsg.ACLOperation) bool {
 	return t.allowedOps&(1<<op) == 0
 }
 
-// describeTopics queries the client's rights on topics, and calls then with the result. It sends a Metadata request over the client's
-// connection, which creates no topic. Either all topics must be given by name, or all by id.
+// describeTopics queries the client's rights on topics, and passes the result to the callback then. It sends a Metadata request over the
+// client's connection, with topic creation turned off. The topics must be given either all by name or all by id.
 func describeTopics(x Exchange, topics []topicRef, then func(map[topicRef]topicRights)) {
 	found := map[topicRef]topicRights{}
 	lookup := &kmsg.MetadataRequest{IncludeTopicAuthorizedOperations: true}

@@ -13,19 +13,20 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A refusal that is caused by waves reveals a mirror's name, and makes the client appear in the status. So the broker must check the client
-// first. The broker closes a connection that has not logged in. A client without the right gets only the broker's authorisation error.
+// A refusal that is caused by waves reveals a mirror's name, and makes the client appear in `lockstep status`. So the guard first has the
+// broker check the client. The broker closes a connection that has not logged in. A client that is not authorised for the topic or group
+// gets only the broker's authorisation error.
 
-// resourceRef is the kind (topic or group) and name of a resource that a client is refused because of waves. It tells the guard for which
-// resource to check the client's rights. It is zero in any other refusal.
+// resourceRef identifies a topic or group that the guard refuses to a client because of waves. The guard checks the client's rights on this
+// resource before it reveals the reason. In any other refusal, the resourceRef is zero.
 type resourceRef struct{ kind, name string }
 
 func (s resourceRef) String() string {
 	return fmt.Sprintf("the %s %s", s.kind, problem.Name(s.name, maxName))
 }
 
-// authoriseRefusals checks at the broker whether the client has the right to the topics and groups of the refusals. It then calls then with
-// the function replace, which turns a refusal into the broker's authorisation error if the client lacks the right.
+// authoriseRefusals checks at the broker whether the client is authorised for the refused topics and groups. Afterwards it passes the
+// function replace to the callback then. replace turns a refusal into the broker's authorisation error if the client is not authorised.
 func authoriseRefusals(x Exchange, req kmsg.Request, refusals []*refusal, then func(replace func(*refusal) *refusal)) {
 	v := &rightsCheck{x: x, req: req, denied: map[resourceRef]*kerr.Error{}}
 	names := map[string]map[string]bool{"topic": {}, "group": {}}
@@ -73,8 +74,8 @@ func (v *rightsCheck) checkGroups(names []string, then func()) {
 	})
 }
 
-// checkTopics checks the client's rights on the topics. It prefers a dry run of the request to a Metadata request, because the rights to
-// create and to configure a topic don't include the right that Metadata needs.
+// checkTopics checks the client's rights on the topics. If possible, it sends the client's request with ValidateOnly instead of a Metadata
+// request. Metadata needs the right to describe a topic, which a client that may create or configure the topic can lack.
 func (v *rightsCheck) checkTopics(names []string, then func()) {
 	if len(names) == 0 {
 		then()

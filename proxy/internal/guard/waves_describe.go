@@ -12,17 +12,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// This file handles read-only requests about topics and groups that live on the other cluster. The local copy or leftover would give a
-// false response, such as a group without members. So a front returns the true data if it can. Otherwise it hides the topic or group, as a
-// broker hides what a client may not describe.
+// This file handles read-only requests about topics and groups that live on the other cluster. The client's cluster has at most a copy or a
+// leftover of them, and would give a false response, such as a group without members. So a front returns the true data if it can. Otherwise
+// it hides the topic or group, as a broker hides what a client may not describe.
 
 // handleReadOnly serves req if it is a read-only request, and reports whether it has done so.
 func (l *homeChecker) handleReadOnly(req kmsg.Request) bool {
 	switch q := req.(type) {
 	case *kmsg.ListGroupsRequest:
 		virtual.SendRequest(l, q, func(r *kmsg.ListGroupsResponse) {
-			// A group whose home is not known yet is left out, because it may live on the source. If the group turns out to live here, it
-			// is listed within seconds.
+			// A group is left out while it is unknown on which cluster it lives, because it may live on the source. If the group turns out
+			// to live on this cluster, it is listed within seconds.
 			r.Groups = slices.DeleteFunc(r.Groups, func(g kmsg.ListGroupsResponseGroup) bool {
 				home, sure := l.homes.Group(g.Group)
 				return g.Group != ledger.Group && (!sure || home.Elsewhere(l.side))
@@ -36,7 +36,8 @@ func (l *homeChecker) handleReadOnly(req kmsg.Request) bool {
 			return false
 		}
 		s := requestFilter{group: l.checkGroup, topic: l.checkTopic}
-		if group := requestGroup(req); group != "" { // a group's offsets belong to the group's home, so their topics are not checked
+		if group := requestGroup(req); group != "" {
+			// a group's offsets live on the same cluster as the group, so their topics are not checked
 			s.first = l.checkGroup(group)
 			s.topic = nil
 		}
@@ -68,9 +69,9 @@ func (l *homeChecker) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 		name string
 	}
 	virtual.SendRequest(l, q, func(own *kmsg.DescribeConfigsResponse) {
-		var there kmsg.Response
+		var remoteResp kmsg.Response
 		var err error
-		l.RunOffLoop(func(ctx context.Context) { there, err = l.homes.Ask(ctx, l.side.Other(), &remote) }, func() {
+		l.RunOffLoop(func(ctx context.Context) { remoteResp, err = l.homes.Ask(ctx, l.side.Other(), &remote) }, func() {
 			// remoteConfigs has the other cluster's response for each resource that lives on that cluster, or an error if no response has
 			// come.
 			remoteConfigs := map[resource]kmsg.DescribeConfigsResponseResource{}
@@ -80,8 +81,8 @@ func (l *homeChecker) describeConfigs(q *kmsg.DescribeConfigsRequest) {
 					ErrorMessage: new(fmt.Sprintf("it lives on the %v, which has not answered: %v", l.side.Other(), err)),
 				}
 			}
-			if there, ok := there.(*kmsg.DescribeConfigsResponse); ok && there != nil {
-				for _, r := range there.Resources {
+			if remoteResp, ok := remoteResp.(*kmsg.DescribeConfigsResponse); ok && remoteResp != nil {
+				for _, r := range remoteResp.Resources {
 					remoteConfigs[resource{r.ResourceType, r.ResourceName}] = r
 				}
 			}

@@ -15,11 +15,11 @@ import (
 )
 
 // A topic can exist on the destination without belonging to either cluster yet, because a consumer's request has created it. The first
-// write of a moved client then claims the topic for the destination. The write waits for the outcome of that claim instead of being
-// refused. A refusal would lose a write with acks=0, and would let the next batch overtake this one.
+// write of a moved client then claims the topic, which reserves its name for the destination. The write waits for the outcome of that claim
+// instead of being refused. A refusal would lose a write with acks=0, and would let the next batch overtake the refused batch.
 
-// TopicNameCache maps topic ids to names for one client connection. It holds the topics that the client writes by an id which is not in the
-// ledger, so that later writes need no look-up at the broker. The zero value is ready for use.
+// TopicNameCache maps topic ids to names for one client connection. It holds only topics that the client writes by id and that the ledger
+// doesn't list. Later writes to these topics then need no look-up at the broker. The zero value is ready for use.
 type TopicNameCache struct{ names map[[16]byte]string }
 
 // maxCachedNames bounds the size of a [TopicNameCache]. Further names are looked up for each write.
@@ -53,8 +53,8 @@ func refOf(byID bool, topic []byte) topicRef {
 	return topicRef{name: string(topic)}
 }
 
-// assignProduceHomes passes a Produce request on once each of its topics belongs to a cluster. It refuses the topics that belong to the
-// source.
+// assignProduceHomes makes sure that each topic of a Produce request is assigned to one of the two clusters, and then passes the request
+// on. It refuses the topics that belong to the source.
 func assignProduceHomes(x WaveExchange) {
 	l := &homeChecker{WaveExchange: x, topics: map[string]*refusal{}}
 	l.homes, l.side = x.Homes()
@@ -88,8 +88,8 @@ func assignProduceHomes(x WaveExchange) {
 	})
 }
 
-// scanProduce calls check for each topic of a complete Produce request. It then calls then with the edit that puts the refusals into the
-// response, or with nil if no topic was refused.
+// scanProduce calls check for each topic of a complete Produce request. Afterwards the callback then gets an edit that puts the refusals
+// into the response, or nil if no topic was refused.
 func scanProduce(x Exchange, check func(byID bool, topic []byte) *refusal, then func(moved.Edit)) {
 	const beforeClientID = 8
 	p := ProduceScanner{extraCheck: check}
@@ -102,9 +102,9 @@ func scanProduce(x Exchange, check func(byID bool, topic []byte) *refusal, then 
 	then(edit)
 }
 
-// claimByWrite claims each of the topics for the client's cluster, if the topic belongs to no cluster yet and the client may write to it.
-// It then calls then with the refusals. A topic that the broker doesn't have is refused too, because it could be created before the write
-// arrives.
+// claimByWrite reserves topics for the client's cluster. It reserves only topics that belong to no cluster yet and that the client may
+// write. The callback then gets the refusals. A topic that the broker doesn't have is refused too, because it could be created before the
+// write arrives.
 func (l *homeChecker) claimByWrite(topics []topicRef, then func(refused map[topicRef]*refusal)) {
 	describeTopics(l, topics, func(found map[topicRef]topicRights) {
 		refused := map[topicRef]*refusal{}
@@ -132,8 +132,8 @@ func (l *homeChecker) claimByWrite(topics []topicRef, then func(refused map[topi
 	})
 }
 
-// claimByTransaction claims the topics that a transaction adds, like claimByWrite. Adding a topic is treated as a write, because the
-// transaction's marker will be written to the topic.
+// claimByTransaction reserves the topics of an AddPartitionsToTxn request for the client's cluster, like claimByWrite. Adding a topic is
+// treated as a write, because the transaction's marker will be written to the topic.
 func (l *homeChecker) claimByTransaction(q *kmsg.AddPartitionsToTxnRequest, then func()) {
 	var open []topicRef
 	for _, t := range q.Topics {

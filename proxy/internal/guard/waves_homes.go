@@ -24,14 +24,14 @@ import (
 // guard needs to refuse requests for topics and groups that live on the other cluster.
 type WaveExchange interface {
 	Exchange
-	// Homes returns the look-up for the cluster on which each topic and group lives. It returns nil unless the clients of another mirror or
-	// wave of the same source may be on the other cluster. side is the cluster that the connection leads to.
+	// Homes returns an index that says on which cluster each topic and group lives. The index is nil unless another mirror or wave of the
+	// same source may have its clients on the other cluster. side is the cluster that the connection leads to.
 	Homes() (_ waves.Homes, side epoch.Side)
 	// Joined reports whether the client has already been accepted into the group on this connection.
 	Joined(group string) bool
 	// TopicNames returns the connection's cache of topic names by id.
 	TopicNames() *TopicNameCache
-	// RunOffLoop runs work on another goroutine, and afterwards calls then on the event loop.
+	// RunOffLoop runs work on another goroutine. Afterwards the callback then runs on the event loop.
 	RunOffLoop(work func(context.Context), then func())
 	// LogHomeRefusal logs why a request for a topic or group of the other cluster was refused.
 	LogHomeRefusal(why string)
@@ -45,20 +45,22 @@ func NeedsHomes(key int16, side epoch.Side) bool {
 }
 
 // homeChecker wraps one client request while the waves of a source are on different clusters. It refuses the request's topics and groups
-// that live on the other cluster. The groups' clusters are looked up when it is created. A nil homeChecker refuses nothing.
+// that live on the other cluster. A nil homeChecker refuses nothing. resolveHomes creates the homeChecker, and looks up in advance where
+// the request's groups live.
 type homeChecker struct {
 	WaveExchange
 	homes    waves.Homes
 	side     epoch.Side
 	readOnly bool // the request changes nothing
 	groups   map[string]*refusal
-	topics   map[string]*refusal // outcome for each topic that this request has tried to claim
+	// the refusal, or nil, for each topic that this request has tried to reserve for the client's cluster
+	topics map[string]*refusal
 
 	validateOnly bool // the request is a CreateTopics with ValidateOnly
 }
 
-// resolveHomes looks up on which cluster each of the request's groups lives, and calls then with a homeChecker that wraps x. If the request
-// needs no such check, then gets x itself.
+// resolveHomes looks up on which cluster each of the request's groups lives. The callback then gets a homeChecker that wraps x, or x itself
+// if the request needs no such check.
 func resolveHomes(x Exchange, req kmsg.Request, then func(Exchange)) {
 	l := &homeChecker{groups: map[string]*refusal{}, topics: map[string]*refusal{}}
 	l.WaveExchange, _ = x.(WaveExchange)
@@ -93,8 +95,8 @@ func resolveHomes(x Exchange, req kmsg.Request, then func(Exchange)) {
 	})
 }
 
-// querySource looks groups up on the source, stores their refusals in l.groups, and calls then. unsure has the groups that may live on the
-// source, and deleted has the groups that the request deletes on the source.
+// querySource looks groups up on the source, stores their refusals in l.groups, and runs the callback then. unsure lists the groups that
+// may live on the source. deleted lists the groups that the request deletes on the source.
 func (l *homeChecker) querySource(unsure, deleted []string, then func()) {
 	var found map[string]waves.Home
 	var anchors map[string]string
@@ -124,8 +126,8 @@ func (l *homeChecker) querySource(unsure, deleted []string, then func()) {
 	})
 }
 
-// groupsToCheck returns the groups that a request reads, or changes without being a member. A member's offset commit is not checked,
-// because it belongs on the cluster on which the member has joined.
+// groupsToCheck returns the groups that a request queries, or that it changes from outside the group. A member's offset commit is not
+// checked, because the commit belongs on the cluster where the member has joined.
 func groupsToCheck(req kmsg.Request) (groups []string) {
 	switch q := req.(type) {
 	case *kmsg.OffsetCommitRequest:
@@ -185,7 +187,8 @@ func (l *homeChecker) checkHome(home waves.Home, kind, name string) *refusal {
 	}
 	no := homeRefusal(never, what,
 		fmt.Sprintf("%v lives on the %v with mirror %s, so only a client there can %s it", what, home.Side, home.Mirror, verb))
-	no.wrongCluster = !l.readOnly // a read doesn't show a misplaced client, because admin consoles query everything all the time
+	// a read-only request doesn't show that the client uses the wrong cluster, because admin consoles query everything all the time
+	no.wrongCluster = !l.readOnly
 	return no
 }
 
@@ -193,8 +196,8 @@ func homeRefusal(err *kerr.Error, about resourceRef, why string) *refusal {
 	return &refusal{code: err.Code, why: why, about: about, byHome: true}
 }
 
-// report logs a refusal that concerns the home of a topic or group, and returns the refusal unchanged. If the client uses the wrong
-// cluster, report also adds the client to the status.
+// report logs a refusal if it is about which cluster a topic or group lives on. It returns the refusal unchanged. If the client uses the
+// wrong cluster, report also lists the client in `lockstep status`.
 func (l *homeChecker) report(no *refusal) *refusal {
 	if no != nil && no.byHome {
 		l.LogHomeRefusal(no.why)
@@ -230,8 +233,8 @@ func retriableOrDenied(no *refusal, retriable *kerr.Error) *kerr.Error {
 	return kerr.TopicAuthorizationFailed
 }
 
-// altersSourceOffsets reports whether a request changes a group's offsets on the source without coming from a member. The group's offsets
-// in topics that have moved already belong to the destination, so they must not change until the group has moved too.
+// altersSourceOffsets reports whether a request from outside a group changes the group's offsets on the source. Once a topic has moved, the
+// group's offsets in that topic belong to the destination. So they must not change on the source until the group has moved too.
 func (l *homeChecker) altersSourceOffsets(req kmsg.Request) bool {
 	return l != nil && l.side == epoch.SideSource && len(groupsToCheck(req)) > 0
 }

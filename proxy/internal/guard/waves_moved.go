@@ -31,13 +31,13 @@ type UsageTracker interface {
 // Refusal describes, for the log, a topic, group or transactional id that a client was not allowed to use.
 type Refusal struct {
 	What  string // the refused thing, or empty if no warning should be logged
-	Moved bool   // refused because of a move to the other cluster; if false, the thing is Lockstep's own
+	Moved bool   // true if the thing has moved to the other cluster; false if it is one of Lockstep's own
 }
 
 func (r *refusal) forLog() Refusal { return Refusal{r.what, r.why != ""} }
 
-// admitTopic returns a refusal if a topic of a Produce request is closed on the source. Otherwise it tracks that the client writes the
-// topic. A refused write is not tracked.
+// admitTopic returns a refusal if a topic of a Produce request has left the source, or is leaving it. Otherwise it tracks that the client
+// writes the topic. A refused write is not tracked.
 func (p *ProduceScanner) admitTopic(byID bool, text []byte) *refusal {
 	if r := p.Closed; r != nil && len(r.Topics) > 0 {
 		var no *refusal
@@ -175,8 +175,8 @@ func filterFetch(x Exchange, q *kmsg.FetchRequest) {
 	x.After(min(refusalDelay, time.Duration(q.MaxWaitMillis)*time.Millisecond), func() { filterRequest(x, q, allowAnyTopic) })
 }
 
-// refuseShareFetch refuses the first request of a share session if it lists a topic that has moved. The request's other topics are not
-// fetched either, because the client could not acknowledge their records, and the broker would give up on those records.
+// refuseShareFetch refuses the first request of a share session if the request lists a topic that has moved. The request's other topics are
+// not fetched either. The client could not acknowledge their records without a session, so the broker would give up on those records.
 func refuseShareFetch(x Exchange, q *kmsg.ShareFetchRequest) (refused bool) {
 	var found []*refusal
 	for _, t := range q.Topics {
@@ -216,8 +216,9 @@ func sendShareFetchRefusal(x Exchange, q *kmsg.ShareFetchRequest, found []*refus
 
 func allowAnyTopic(string, [16]byte) *refusal { return nil }
 
-// AuthorisedFacts returns the facts of a request that the broker's response shows to be authorised. A fact says that the client uses a
-// topic, a group or a transactional id. Without this check, a client could delay a switch by naming something that it may not use.
+// AuthorisedFacts filters a request's facts by the broker's response, and returns those that the broker has authorised. A fact says that
+// the client uses a topic, a group or a transactional id. Without this check, a client could delay a switch by naming something that it may
+// not use.
 func AuthorisedFacts(key, version int16, body []byte, facts []waves.Fact) []waves.Fact {
 	resp := kmsg.ResponseForKey(key)
 	resp.SetVersion(version)
@@ -240,10 +241,11 @@ func AuthorisedFacts(key, version int16, body []byte, facts []waves.Fact) []wave
 	unread := code.IsValid() && code.Int() != 0 // after a top-level error, the broker has not checked the topics
 	return slices.DeleteFunc(facts, func(f waves.Fact) (drop bool) {
 		if whole {
-			// The broker has denied the whole request, or its coordinator is still loading, so every fact is dropped.
+			// The broker has denied the whole request, or the coordinator is still loading. So none of the request's topics, groups and
+			// transactional ids counts as used.
 			return true
 		}
-		// A fact about a topic is also dropped if the broker has not checked that topic, or has denied it.
+		// A topic also doesn't count as used if the broker has not checked it, or has denied it.
 		return f.Kind.OfTopic() && (unread || denied[f.Name])
 	})
 }

@@ -60,9 +60,9 @@ func filterMetadata(x Exchange, q *kmsg.MetadataRequest) {
 	})
 }
 
-// mayLiveElsewhere reports whether a topic that has no copy may belong on the other cluster, so that the client's cluster must not create
-// it. While clients use both clusters, the creator of a new topic first claims the topic's name, so that only one cluster gets the topic
-// (W40).
+// mayLiveElsewhere reports whether a topic without a copy may belong on the other cluster. The client's cluster must not create such a
+// topic. While clients use both clusters, a new topic's name is first reserved for its creator's cluster, so that only one cluster gets the
+// topic (W40).
 func (l *homeChecker) mayLiveElsewhere(name string) bool {
 	if l == nil {
 		return false
@@ -72,16 +72,16 @@ func (l *homeChecker) mayLiveElsewhere(name string) bool {
 	}
 	home, sure := l.homes.Birthplace(name)
 	if !sure {
-		// Nobody has claimed the name yet, so a client of the other cluster may be creating the topic right now.
+		// The name is not reserved for either cluster yet, so a client of the other cluster may be creating the topic right now.
 		return true
 	}
 	// Away means that the topic belongs on the other cluster, or is being moved. Copied means that both clusters have it already.
 	return home.Away(l.side) && !home.Copied
 }
 
-// claimNewTopics reserves the names of a CreateTopics request for the client's cluster, and then calls then. It skips topics whose cluster
-// is already decided. The broker validates the creation first, so only a client with the right to create a topic decides where the topic
-// lives. autoCreate says that the client has only named the topics in a Metadata request.
+// claimNewTopics reserves the topic names of a CreateTopics request for the client's cluster, and runs the callback then. It skips topics
+// whose cluster is already decided. The broker validates the creation first, so only a client with the right to create a topic decides
+// where the topic lives. autoCreate says that the client has only named the topics in a Metadata request.
 func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate bool, then func()) {
 	if l == nil {
 		then()
@@ -106,10 +106,12 @@ func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate boo
 			case autoCreate && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || t.ErrorCode == kerr.InvalidTopicException.Code):
 				l.topics[t.Topic] = nil // the broker will refuse the topic itself, in its Metadata response
 			case autoCreate, t.ErrorCode == 0:
-				// Other errors don't apply to auto-creation, for which a broker uses its own defaults and needn't be the controller.
+				// The validation has passed, or its error doesn't apply to auto-creation. For auto-creation, a broker uses its own defaults
+				// and needn't be the controller.
 				valid = append(valid, t.Topic)
 			default:
-				// Return the broker's error. If the real request were forwarded, it could succeed although the name is not claimed.
+				// Return the validation's error. If the real request were forwarded, it could create the topic although the name is not
+				// reserved for this cluster.
 				l.topics[t.Topic] = brokerRefusal(t.ErrorCode, t.ErrorMessage)
 			}
 		}
@@ -117,7 +119,8 @@ func (l *homeChecker) claimNewTopics(q *kmsg.CreateTopicsRequest, autoCreate boo
 	})
 }
 
-// claimTopics tries to reserve the topics' names for the client's cluster. It stores each topic's outcome in l.topics, and then calls then.
+// claimTopics tries to reserve the topics' names for the client's cluster. It stores each topic's outcome in l.topics, and runs the
+// callback then.
 func (l *homeChecker) claimTopics(topics []string, autoCreate bool, then func()) {
 	if len(topics) == 0 {
 		then()

@@ -5,7 +5,7 @@
 //   - txn_pause.go distinguishes requests that begin a transaction from requests that continue one.
 //   - producers.go lets transactional producers go on after a switch. producers_adopt.go registers their transactional ids on the new
 //     cluster, and producers_rewrite.go rewrites their requests. producers_sequences.go learns their sequence numbers, if the switch could
-//     not.
+//     not read them.
 //   - members.go helps to keep members in their groups. It builds responses for requests that delay a heartbeat, and recognises Kafka
 //     Connect's requests.
 //   - producers_open_txn.go makes a producer abort if its transaction was left open. producers_coordinators.go queries which producer has

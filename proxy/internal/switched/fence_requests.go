@@ -14,19 +14,22 @@ type RequestKind uint8
 
 // These are the kinds of requests.
 const (
-	// Writing requests wait from the start of the fence. The switch waits for the responses to those already sent.
-	Writing   RequestKind = iota
-	Finishing             // Finishing requests end a client's work, so they are forwarded a little longer than other writes.
-	Reading               // Reading requests are Fetch requests. They wait, unless they block another request.
-	// LongPolling requests wait. The switch doesn't wait for their responses, because brokers may delay these for long, and nothing that
-	// the requests change is mirrored.
+	// Writing requests must wait as soon as the switch begins to make requests wait. The switch waits for the responses to writes that were
+	// already forwarded.
+	Writing RequestKind = iota
+	// Finishing requests end a client's work, such as an offset commit. So a switch forwards them a little longer than other writes.
+	Finishing
+	// Reading requests are Fetch requests. They wait during a switch, unless another request is queued behind them.
+	Reading
+	// LongPolling requests wait during a switch. The switch doesn't wait for the responses to those already forwarded. Brokers may delay
+	// these responses for a long time, and nothing that the requests change is mirrored.
 	LongPolling
-	// QueryingOffsets requests look offsets up. They wait, because another front may already lead to the other cluster.
+	// QueryingOffsets requests look offsets up. They wait during a switch, because another front may already lead to the other cluster.
 	QueryingOffsets
 	Harmless // Harmless requests are always forwarded.
 )
 
-// IsWrite reports whether the switch's fence must wait for the responses to requests of this kind.
+// IsWrite reports whether a switch must wait for the responses to requests of this kind.
 func (k RequestKind) IsWrite() bool { return k == Writing || k == Finishing }
 
 // KindOf returns the kind of an API's requests. An API that is not listed is treated as a write.

@@ -43,8 +43,8 @@ func RetryLaterResponse(hdr protocol.RequestHeader, frame []byte) []byte {
 }
 
 // NotCoordinatorResponse returns the response body that a member gets when its broker is no longer the coordinator. It returns nil unless
-// the API is JoinGroup, SyncGroup or ConsumerGroupHeartbeat. Closing the connection would not do instead, because sarama passes the EOF to
-// the application.
+// the API is JoinGroup, SyncGroup or ConsumerGroupHeartbeat. The proxy can't just close the connection instead, because sarama passes the
+// EOF to the application.
 func NotCoordinatorResponse(key, version int16) []byte {
 	code := kerr.NotCoordinator.Code
 	switch key {

@@ -13,44 +13,46 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// ProducerAdopter is the request handler that lets transactional producers go on after a switch with their old identity, which is the
-// producer id and epoch (W5). To adopt a producer, it gets a new identity from this cluster, and stores both identities in the ledger. It
-// then puts the new identity into the producer's requests, and lowers their sequence numbers so that they begin at 0.
+// ProducerAdopter is the request handler that lets transactional producers go on after a switch with their old identity (producer id and
+// epoch) (W5). To adopt a producer, the handler gets a new identity from this cluster, and stores both identities in the ledger. The
+// handler then puts the new identity into the producer's requests, and lowers their sequence numbers so that they begin at 0.
 //
-// The broker still authorises and fences each request. A producer whose transaction was left open goes to the embedded [TxnAborter], which
-// makes it abort.
+// The broker still authorises and fences each request. If a producer's transaction was left open, the embedded [TxnAborter] makes the
+// producer abort.
 type ProducerAdopter struct {
 	*TxnAborter
-	// TxnHistory is [virtual.Handlers.TxnHistory], which returns what the mirror has seen of a producer's transactions. OnAdoption is
-	// called for each adoption, and must not block. Either may be nil. Neither may be changed after the first request.
+	// TxnHistory returns what the mirror has seen of a producer's transactions; see [virtual.Handlers.TxnHistory]. OnAdoption is called
+	// whenever a moved producer has been given a producer id on this cluster, and must not block. Either may be nil. Neither may be changed
+	// after the first request.
 	TxnHistory func(producers.Txn) (producers.TxnHistory, bool)
 	OnAdoption func(txnnote.ProducerInit)
 
-	book txnnote.Store
-	stay *txnnote.Snapshot // what the switch has stored about the transactional ids
-	// adopting has the transactional ids that this instance is adopting. storing has the ids for which it is writing a note to the ledger.
+	notes    txnnote.Store
+	atSwitch *txnnote.Snapshot // what the switch has stored about the transactional ids
+	// adopting has the transactional ids that this instance is taking over for moved producers. storing has the ids about which this
+	// instance is writing to the ledger.
 	adopting, storing sync.Map
 }
 
 // NewProducerAdopter wraps inner, the handler of the cluster to which the clients have moved.
-func NewProducerAdopter(inner Handler, of Coordinators, book txnnote.Store, stay *txnnote.Snapshot) *ProducerAdopter {
+func NewProducerAdopter(inner Handler, coordinators Coordinators, notes txnnote.Store, atSwitch *txnnote.Snapshot) *ProducerAdopter {
 	snapshot := func(holder func(txnnote.IDState) *producers.Holder) *TxnIDSnapshot {
-		c := &TxnIDSnapshot{coordinators: of, holders: map[string]*producers.Holder{}}
-		for id, p := range stay.IDs {
+		c := &TxnIDSnapshot{coordinators: coordinators, holders: map[string]*producers.Holder{}}
+		for id, p := range atSwitch.IDs {
 			c.holders[id] = holder(p)
 		}
 		c.done.Store(true)
 		return c
 	}
-	t := &TxnAborter{Handler: inner, since: stay.At, thisCluster: snapshot(func(p txnnote.IDState) *producers.Holder { return p.Local })}
-	if !stay.RemoteUnknown {
+	t := &TxnAborter{Handler: inner, since: atSwitch.At, thisCluster: snapshot(func(p txnnote.IDState) *producers.Holder { return p.Local })}
+	if !atSwitch.RemoteUnknown {
 		t.otherCluster = snapshot(func(p txnnote.IDState) *producers.Holder { return p.Newest })
 	}
-	return &ProducerAdopter{TxnAborter: t, book: book, stay: stay}
+	return &ProducerAdopter{TxnAborter: t, notes: notes, atSwitch: atSwitch}
 }
 
-// Intercepts reports true for all requests of transactions, and for the requests that the inner handler intercepts. Unlike in [TxnAborter],
-// there is no time limit: it applies for as long as the clients stay on this cluster.
+// Intercepts reports true for all requests of transactions, and for the requests that the inner handler intercepts. Unlike
+// [TxnAborter.Intercepts], it has no time limit, and goes on for as long as the clients use this cluster.
 func (c *ProducerAdopter) Intercepts(hdr protocol.RequestHeader) bool {
 	return transactional(hdr) || c.Handler.Intercepts(hdr)
 }
@@ -92,8 +94,8 @@ func (c *ProducerAdopter) hasLocalIdentity(hdr protocol.RequestHeader, frame []b
 		// the real id.
 		return false
 	}
-	// An outdated identity belongs to a predecessor of the moved producer, which must be fenced. Any other identity was assigned by this
-	// cluster.
+	// An outdated producer id and epoch belong to a predecessor of the moved producer, and that predecessor must be fenced. Any other
+	// producer id and epoch were assigned by this cluster.
 	return !p.Outdated(who)
 }
 
@@ -106,27 +108,28 @@ func (c *ProducerAdopter) mayHaveMoved(hdr protocol.RequestHeader, frame []byte)
 	switch {
 	case id == "":
 		return false
-	case c.stay.IDs[id].Client != nil:
+	case c.atSwitch.IDs[id].Client != nil:
 		// The switch has stored that a producer with this transactional id is moving.
 		return true
 	case c.expectsUnknownProducer(hdr, id):
 		// The cluster that the clients have left did not describe its transactional ids, so an unknown producer may come with this id.
 		return true
 	}
-	// An unknown producer may have been adopted already. Its producer id and epoch must then be replaced in every request.
-	return c.stay.RemoteUnknown && c.mayBeAdopted(id)
+	// Lockstep may already have taken the transactional id over for an unknown producer. That producer's id and epoch must then be replaced
+	// in every request.
+	return c.atSwitch.RemoteUnknown && c.mayBeAdopted(id)
 }
 
 func (c *ProducerAdopter) mayBeAdopted(id string) bool {
-	a, err := c.book.Adoption(c.stay, id)
+	a, err := c.notes.Adoption(c.atSwitch, id)
 	return a != nil || err != nil
 }
 
-// expectsUnknownProducer reports whether a producer that the switch knows nothing about may still come from a lost cluster with this
-// transactional id.
+// expectsUnknownProducer reports whether a producer may still come from a lost cluster with this transactional id, although the switch has
+// no entry for the producer.
 func (c *ProducerAdopter) expectsUnknownProducer(hdr protocol.RequestHeader, id string) bool {
 	_, taken := c.taken.Load(id)
-	return c.stay.RemoteUnknown && !taken && c.isRecentTxnRequest(hdr)
+	return c.atSwitch.RemoteUnknown && !taken && c.isRecentTxnRequest(hdr)
 }
 
 // Handle serves one request.
@@ -150,11 +153,11 @@ func (c *ProducerAdopter) Handle(x virtual.Exchange) {
 }
 
 // lookUpID returns what the ledger has about a transactional id. In the first result, Client is the producer id and epoch that the moved
-// producer uses, or nil if they are unknown, and There is the coordinator's entry on the other cluster. The second result is nil until the
-// producer has been adopted.
+// producer uses, or nil if they are unknown. Newest is the latest coordinator's entry for the id on any cluster. The second result is nil
+// until Lockstep has taken the id over for the moved producer.
 func (c *ProducerAdopter) lookUpID(id string) (txnnote.IDState, *txnnote.Adoption, error) {
-	p := c.stay.IDs[id]
-	a, err := c.book.Adoption(c.stay, id)
+	p := c.atSwitch.IDs[id]
+	a, err := c.notes.Adoption(c.atSwitch, id)
 	if a != nil {
 		p = p.AfterAdoption(*a)
 	}
@@ -168,16 +171,16 @@ func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
 	case who.ID < 0:
 		c.Handler.Handle(x)
 	case err != nil:
-		// The adoption can't be read, and adopting the producer again would fence it. Close the connection, because another instance may be
-		// able to serve the producer.
+		// The ledger entry can't be read, so Lockstep may already have taken the transactional id over for this producer. A second takeover
+		// would fence the producer. Close the connection, because another instance may be able to serve the producer.
 		x.Close(virtual.FaultViewStale, fmt.Errorf("transactional id %q: %w", q.TransactionalID, err))
 	case adopted != nil && who == adopted.Client:
 		lower := func(topic string, id [16]byte, partition int32) int32 {
-			by, _ := c.sequenceShift(c.book, q.TransactionalID, p, c.topicOf(topic, id), partition)
+			by, _ := c.sequenceShift(c.notes, q.TransactionalID, p, c.topicOf(topic, id), partition)
 			return by
 		}
 		switch end, _ := q.decoded.(*kmsg.EndTxnRequest); {
-		case len(c.firstSequences(c.book, q, p)) > 0:
+		case len(c.firstSequences(c.notes, q, p)) > 0:
 			c.storeFirstSequences(x, q, p)
 		case !q.rewriteIdentity(x, adopted.Broker, lower):
 		case adopted.Aborted && q.OwnEpoch && !end.Commit:
@@ -187,7 +190,7 @@ func (c *ProducerAdopter) serve(x virtual.Exchange, q *txnRequest) {
 		}
 	case adopted == nil && unknownProducer(&p, who) && c.expectsUnknownProducer(x.Header(), q.TransactionalID):
 		// Nothing is known about this producer. It may have come from the lost cluster with an open transaction, whose records may be
-		// missing on this cluster. Setting Broken makes the producer abort, unless it turns out to have started on this cluster.
+		// missing on this cluster. MustAbort makes the producer abort, unless it turns out to have started on this cluster.
 		p.Client = &who
 		p.MustAbort = true
 		c.beginAdoption(&adoptionRequest{ProducerAdopter: c, x: x, q: q, p: p, unknown: true})
@@ -214,9 +217,9 @@ func unknownProducer(p *txnnote.IDState, who txnnote.Identity) bool {
 	return !expected && !p.Outdated(who)
 }
 
-// missedEpochBump reports whether a request with an old producer epoch comes from the moved producer itself, and not from a predecessor
-// that must be fenced. The end of a transaction can raise the epoch without the producer learning of it. This happens if the transaction
-// has timed out, or if the response to the commit was lost.
+// missedEpochBump reports whether a request with an old producer epoch comes from the moved producer itself. If not, it comes from a
+// predecessor, which must be fenced. The end of a transaction can raise the epoch without the producer learning of it. This happens if the
+// transaction has timed out, or if the response to the commit was lost.
 func missedEpochBump(q *txnRequest, p txnnote.IDState) bool {
 	t := q.Txn
 	t.ProducerID = q.identity().WithoutAlias().ID
@@ -231,11 +234,12 @@ func missedEpochBump(q *txnRequest, p txnnote.IDState) bool {
 		// The request's producer id differs from the moved producer's, which a raised epoch doesn't explain.
 		return false
 	case p.Client.WithoutAlias() != txnnote.IdentityOf(p.Newest):
-		// The moved producer's identity differs from the entry of the other cluster's coordinator, so the two epochs can't be compared.
+		// The moved producer uses a different producer id or epoch than the other cluster's coordinator has stored. So the two epochs can't
+		// be compared.
 		return false
 	}
-	// The producer has missed the bump if the coordinator's entry belongs to it, and the state of its last transaction explains the higher
-	// epoch.
+	// The producer has missed the epoch bump if two conditions hold. The coordinator's entry belongs to this producer, and the state of its
+	// last transaction explains the higher epoch.
 	return producers.Handover{Remote: p.Newest}.TreatmentOf(t) == producers.Reinitialise
 }
 

@@ -21,9 +21,11 @@ import (
 
 const (
 	adoptionPoll = 20 * time.Millisecond
-	// storeWait is how long this instance waits for another instance to store an adoption, before it treats the producer as fenced.
+	// storeWait is how long this instance waits for another instance to store a moved producer's new producer id in the ledger. After that
+	// time, the producer may be treated as fenced.
 	storeWait = 5 * time.Second
-	// adoptionTimeout bounds how long a request waits. After that time the connection is closed, and the client sends the request again.
+	// adoptionTimeout bounds how long a moved producer's request waits for Lockstep to take its transactional id over. After that time the
+	// connection is closed, and the client sends the request again.
 	adoptionTimeout = 10 * time.Second
 	// unknownTimeoutMillis is the transaction timeout for a producer whose own timeout is unknown. It is the brokers' default
 	// transaction.max.timeout.ms, because a short timeout would abort the producer's transactions.
@@ -32,8 +34,9 @@ const (
 	minTaggedTimeout = 997
 )
 
-// taggedTimeout returns a slightly shorter transaction timeout that ends in 97, which no producer requests. This timeout in a coordinator's
-// entry shows that Lockstep has taken the transactional id over, even if the instance died before it could store the adoption (W23).
+// taggedTimeout shortens a transaction timeout slightly, so that its milliseconds end in 97. No producer requests such a timeout. So a
+// coordinator's entry with this timeout shows that Lockstep has taken the transactional id over. That works even if the instance died
+// before it could store the takeover in the ledger (W23).
 func taggedTimeout(millis int32) int32 {
 	if millis < minTaggedTimeout {
 		return millis
@@ -46,18 +49,18 @@ func takenByLockstep(h *producers.Holder) bool {
 }
 
 // startedOnThisCluster reports whether a producer has got its identity (producer id and epoch) from this cluster's coordinator. The proxy
-// may have given the producer an alias of its id, which Real undoes.
+// may have given the producer an alias of its id, which WithoutAlias undoes.
 //
 // It is not enough that the coordinator has the same identity, because both clusters count producer ids from 0. Another instance may just
-// have adopted the producer, and got that very identity for it. The proxy must lower an adopted producer's sequence numbers, so that they
-// begin at 0. If it passed them on unchanged, the broker would mistake a later batch for a duplicate.
+// have taken the transactional id over for a moved producer, and got that very identity. The proxy must lower such a producer's sequence
+// numbers, so that they begin at 0. Otherwise the broker would mistake a later batch for a duplicate.
 func startedOnThisCluster(client txnnote.Identity, now *producers.Holder) bool {
 	return txnnote.IdentityOf(now) == client.WithoutAlias() && !takenByLockstep(now)
 }
 
-// adoptionRequest holds the state of one request from a transactional producer that has moved to this cluster, and has no producer id and
-// epoch here yet. While the request waits, Lockstep adopts the producer: it sends InitProducerId on the producer's behalf, and stores the
-// old and the new producer id and epoch in the ledger.
+// adoptionRequest is the state of a waiting request from a transactional producer that has just moved to this cluster. While the request
+// waits, Lockstep adopts the producer by sending InitProducerId on its behalf. Lockstep then stores the old and the new producer id and
+// epoch in the ledger.
 type adoptionRequest struct {
 	*ProducerAdopter
 	x virtual.Exchange
@@ -66,13 +69,13 @@ type adoptionRequest struct {
 
 	unknown    bool // the switch has no entry for the producer, which may also have started on this cluster
 	missedBump bool // the producer's epoch was raised without its knowledge; see missedEpochBump
-	resumed    bool // the ledger has lost the producer's earlier adoption; see resume
+	resumed    bool // the ledger has lost the producer id that Lockstep got for this producer earlier; see resume
 	timeout    int32
 	history    producers.TxnHistory // what the mirror has seen of the producer; see lookUpHistory
 }
 
-// beginAdoption starts to serve a request whose producer may need to be adopted. Requests with the same transactional id are served one at
-// a time.
+// beginAdoption starts to serve a request for whose producer Lockstep may have to take the transactional id over. Requests with the same
+// transactional id are served one at a time.
 func (c *ProducerAdopter) beginAdoption(a *adoptionRequest) {
 	id := a.q.TransactionalID
 	if _, busy := c.adopting.LoadOrStore(id, true); busy {
@@ -92,7 +95,7 @@ func timeoutOf(p txnnote.IDState) int32 {
 	return cmp.Or(producers.Handover{Local: p.Local, Remote: p.Newest}.TimeoutMillis(), unknownTimeoutMillis)
 }
 
-// runOffLoop runs f on another goroutine, and then runs the function that f returns on the event loop.
+// runOffLoop runs f on another goroutine. The function that f returns then runs on the event loop.
 func (a *adoptionRequest) runOffLoop(f func(context.Context) (then func())) {
 	a.thisCluster.coordinators.Go(func(ctx context.Context) { a.x.(virtual.Poster).Post(f(ctx)) })
 }
@@ -108,7 +111,7 @@ func (a *adoptionRequest) queryCoordinator() {
 		// The coordinator's entry can't be read if Lockstep may not describe the id, or if the brokers lack DescribeTransactions. Retrying
 		// would then only stall the producer.
 		hidden := errors.Is(err, kerr.TransactionalIDAuthorizationFailed) || (err != nil && !describes)
-		if a.stay.HeldBeforeSwitch(now) {
+		if a.atSwitch.HeldBeforeSwitch(now) {
 			a.p.Local = now
 		}
 		taken := producers.Handover{Local: a.p.Local}.UsedSinceSwitch(now)
@@ -124,8 +127,8 @@ func (a *adoptionRequest) queryCoordinator() {
 				// this cluster, so its request is forwarded unchanged.
 				a.skipAdoption()
 			case a.unknown && taken && startedOnThisCluster(*a.p.Client, now):
-				// The switch has no entry for this producer, and this cluster's coordinator has assigned its producer id and epoch since
-				// the switch. So the producer has not moved, and needs no adoption.
+				// The switch has no entry for this producer. Its producer id and epoch were assigned by this cluster's coordinator after
+				// the switch. So the producer has not moved, and its request is forwarded unchanged.
 				a.skipAdoption()
 			case history.Fenced, a.unknown && !taken && a.p.Superseded(*a.p.Client):
 				a.q.respond(a.x, kerr.InvalidProducerEpoch.Code)
@@ -145,7 +148,7 @@ func (a *adoptionRequest) queryCoordinator() {
 func (a *adoptionRequest) lookUpHistory() (_ producers.TxnHistory, ok bool) {
 	old := a.p.Client.WithoutAlias()
 	switch {
-	case !a.stay.RemoteUnknown || a.TxnHistory == nil, a.unknown && a.p.Local != nil && a.p.Local.ProducerID == old.ID:
+	case !a.atSwitch.RemoteUnknown || a.TxnHistory == nil, a.unknown && a.p.Local != nil && a.p.Local.ProducerID == old.ID:
 		return producers.TxnHistory{}, true
 	case !a.unknown:
 		old = txnnote.IdentityOf(a.p.Newest)
@@ -153,7 +156,8 @@ func (a *adoptionRequest) lookUpHistory() (_ producers.TxnHistory, ok bool) {
 	return a.TxnHistory(producers.Txn{TransactionalID: a.q.TransactionalID, ProducerID: old.ID, Epoch: old.Epoch, OwnEpoch: a.q.OwnEpoch})
 }
 
-// adopt takes the transactional id over from now, the producer that currently has it, and then serves the request.
+// adopt takes the transactional id over for the moved producer, and then serves the request. The parameter now is the coordinator's present
+// entry for the id.
 func (a *adoptionRequest) adopt(now *producers.Holder) {
 	switch {
 	case a.p.MustAbort:
@@ -165,7 +169,8 @@ func (a *adoptionRequest) adopt(now *producers.Holder) {
 	}
 }
 
-// serveIfAdopted serves the request if an adoption of its transactional id has been stored meanwhile, and reports whether it has done so.
+// serveIfAdopted serves the request if the ledger meanwhile shows that Lockstep has taken the transactional id over. It reports whether it
+// has served the request.
 func (a *adoptionRequest) serveIfAdopted() bool {
 	found := a.mayBeAdopted(a.q.TransactionalID)
 	if found {
@@ -179,9 +184,9 @@ func (a *adoptionRequest) skipAdoption() {
 	a.serve(a.x, a.q)
 }
 
-// awaitAdoption is called when somebody has taken the transactional id over. It waits for an adoption to appear in the ledger, which would
-// show that the id was taken for this producer and not by a successor. An adoption is stored before the first transaction begins, so there
-// is no need to wait long for an id that has been used.
+// awaitAdoption is called when somebody has taken the transactional id over: either Lockstep for this producer, or a successor. If Lockstep
+// has, the ledger gets an entry about it, called the adoption, and awaitAdoption waits for that entry. The entry is stored before the first
+// transaction begins. So if a transaction has begun, awaitAdoption only reads the ledger to its end.
 func (a *adoptionRequest) awaitAdoption(now *producers.Holder) {
 	after := time.Now()
 	if a.unused(now) {
@@ -190,7 +195,7 @@ func (a *adoptionRequest) awaitAdoption(now *producers.Holder) {
 	var poll func()
 	poll = func() {
 		_, storing := a.storing.Load(a.q.TransactionalID)
-		if current, read := a.book.View.SyncedSince(after); read && !storing {
+		if current, read := a.notes.View.SyncedSince(after); read && !storing {
 			a.decideAfterWait(current, now)
 		} else if !a.serveIfAdopted() {
 			a.x.After(adoptionPoll, poll)
@@ -199,15 +204,15 @@ func (a *adoptionRequest) awaitAdoption(now *producers.Holder) {
 	poll()
 }
 
-// decideAfterWait serves the request once awaitAdoption has finished waiting. If the ledger, read to its end as current, has no adoption,
-// then no instance is about to store one.
+// decideAfterWait serves the request once awaitAdoption has finished waiting. current is the ledger, read to its end. If current doesn't
+// show that Lockstep has taken the transactional id over, no instance is about to store such an entry.
 func (a *adoptionRequest) decideAfterWait(current ledger.SyncedView, now *producers.Holder) {
-	switch found, err := a.book.In(current).Adoption(a.stay, a.q.TransactionalID); {
+	switch found, err := a.notes.In(current).Adoption(a.atSwitch, a.q.TransactionalID); {
 	case found != nil || err != nil:
 		a.serve(a.x, a.q)
 	case a.abandoned(now):
 		a.adopt(now)
-	case takenByLockstep(now): // a successor would have set its own transaction timeout
+	case takenByLockstep(now): // The transaction timeout is Lockstep's. A successor would have set its own.
 		a.resume(now)
 	case a.unknown:
 		a.skipAdoption()
@@ -228,7 +233,7 @@ func (a *adoptionRequest) unused(now *producers.Holder) bool {
 }
 
 // abandoned reports whether Lockstep has taken the transactional id over, and no producer has used the id since. The caller must know that
-// no instance is about to store an adoption.
+// no instance is about to store that takeover in the ledger.
 func (a *adoptionRequest) abandoned(now *producers.Holder) bool {
 	return a.unused(now) && takenByLockstep(now)
 }
@@ -246,9 +251,10 @@ func (a *adoptionRequest) isRepeatedEndTxn() bool {
 	return state == "PrepareAbort" || state == "CompleteAbort"
 }
 
-// takeOverID gets a producer id and epoch from this cluster for the moved producer, and stores them in the ledger. Its InitProducerId
-// request carries the identity in now, or an unused producer id if now is nil. So the coordinator refuses the request if a successor has
-// come first (TransactionCoordinator.prepareInitProducerIdTransit).
+// takeOverID gets a producer id and epoch from this cluster for the moved producer, and stores them in the ledger. The parameter now is the
+// coordinator's present entry for the transactional id. The InitProducerId request carries that entry's producer id and epoch, or an unused
+// producer id if there is no entry. So the coordinator refuses the request if a successor has come first
+// (TransactionCoordinator.prepareInitProducerIdTransit).
 func (a *adoptionRequest) takeOverID(now *producers.Holder, done, refused func()) {
 	expected := txnnote.Identity{ID: math.MaxInt64}
 	if now != nil {
@@ -268,12 +274,12 @@ func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) 
 	failed := func(err error) {
 		switch {
 		case errors.Is(err, kerr.InvalidProducerIDMapping) && expected.ID == math.MaxInt64:
-			// Apache Kafka doesn't return this error here, but other brokers may
+			// Apache Kafka doesn't return this error for an unused producer id, but other brokers may.
 			a.init(txnnote.Identity{ID: -1, Epoch: -1}, done, refused)
 		case errors.Is(err, kerr.InvalidTransactionTimeout) && a.timeout > 1000:
 			a.timeout = taggedTimeout(a.timeout / 4 * 3)
 			a.init(expected, done, refused)
-		// After these two errors, the next try finds out who has taken the id first.
+		// After INVALID_PRODUCER_EPOCH and PRODUCER_FENCED, the next try finds out who has taken the transactional id first.
 		case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.ProducerFenced),
 			errors.Is(err, kerr.ConcurrentTransactions), kerr.IsRetriable(err):
 			a.x.After(adoptionPoll, a.nextTry(done, refused))
@@ -300,7 +306,7 @@ func (a *adoptionRequest) init(expected txnnote.Identity, done, refused func()) 
 		default:
 			// With KIP-890, a transaction can begin at any broker, so this broker need not be the coordinator. The client's login can't be
 			// used at another broker, so Lockstep sends the request with its own login. This is safe, because a broker authorises a request
-			// before it returns NOT_COORDINATOR, which shows that the client has the right (W14).
+			// before it returns NOT_COORDINATOR. So the client is known to have the right (W14).
 			a.runOffLoop(func(ctx context.Context) func() {
 				own := *req
 				r, err := own.RequestWith(ctx, a.thisCluster.coordinators.Client())
@@ -353,27 +359,27 @@ func (a *adoptionRequest) takenBySuccessor(now *producers.Holder) bool {
 	case !taken:
 		return false
 	case a.abandoned(now):
-		// Lockstep itself has taken the id, and no producer has used it since. An instance may have died in the middle of an adoption
-		// (W23).
+		// Lockstep itself has taken the id, and no producer has used it since. An instance may have died before it could store the takeover
+		// in the ledger (W23).
 		return false
 	case a.resumed && takenByLockstep(now):
-		// Lockstep has taken the id for this very producer, and the ledger has lost that adoption (W33).
+		// Lockstep has taken the id for this very producer, and the ledger has lost the entry about that takeover (W33).
 		return false
 	}
 	return true
 }
 
-// storeAdoption writes the producer's old and new identity to the ledger. It goes on even if the client's request ends, because without
-// this ledger note the producer would be treated as fenced.
+// storeAdoption writes the producer's old and new producer id and epoch to the ledger. It goes on even if the client's request ends,
+// because without this ledger entry the producer would be treated as fenced.
 func (a *adoptionRequest) storeAdoption(ctx context.Context, r *kmsg.InitProducerIDResponse) {
 	id := a.q.TransactionalID
 	a.storing.Store(id, true)
 	defer a.storing.Delete(id)
 	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, Aborted: a.p.MustAbort}
 	if a.resumed { // delete the sequence numbers that were stored for the producer's earlier epoch
-		a.persist(ctx, id, func() error { return a.book.DeleteAdoptions(ctx, a.stay, []string{id}) })
+		a.persist(ctx, id, func() error { return a.notes.DeleteAdoptions(ctx, a.atSwitch, []string{id}) })
 	}
-	if a.persist(ctx, id, func() error { return a.book.PutAdoption(ctx, a.stay, id, note) }) {
+	if a.persist(ctx, id, func() error { return a.notes.PutAdoption(ctx, a.atSwitch, id, note) }) {
 		if a.OnAdoption != nil {
 			a.OnAdoption(txnnote.ProducerInit{ID: id, TimeoutMillis: a.timeout, Adoption: &note})
 		}

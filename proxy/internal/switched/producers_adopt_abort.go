@@ -11,12 +11,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// This file serves a producer that has moved to this cluster and can't go on with its transaction. To adopt the producer, Lockstep takes
-// its transactional id over on this cluster, and stores the new producer id and epoch in the ledger. The adoption is always stored before
-// the response is sent. Otherwise a producer that misses the response would be mistaken for its own predecessor (W33).
+// This file serves a producer that has moved to this cluster and can't go on with its transaction. Lockstep takes the producer's
+// transactional id over on this cluster, and stores the new producer id and epoch in the ledger. They are always stored before the response
+// is sent. Otherwise a producer that misses the response would be mistaken for its own predecessor (W33).
 
-// abort makes the producer abort its transaction. If adopt is true, the front adopts the producer when the producer aborts. The reason is
-// that without KIP-890, clients differ in the errors after which they request a new producer id, and some never request one.
+// abort makes the producer abort its transaction. If adopt is true, the front gets a new producer id on the producer's behalf when the
+// producer aborts. The front can't rely on the client for this. Without KIP-890, clients differ in the errors after which they request a
+// new producer id, and some never request one.
 func (a *adoptionRequest) abort(adopt bool) {
 	x := a.x
 	key := x.Header().Key
@@ -58,24 +59,24 @@ func (a *adoptionRequest) abort(adopt bool) {
 	case key == protocol.KeyProduce:
 		a.q.respond(x, kerr.InvalidProducerIDMapping.Code)
 	case !adopt && a.p.Local != nil && initsOrEnds:
-		// The switch has no entry for this producer. The coordinator still has an entry for the transactional id from an earlier time that
-		// the clients spent on this cluster (p.Here). It may mistake that entry for a successor, and fence the producer. falseFenceExchange
-		// catches this error, and treats the producer as moved.
+		// The switch has no entry for this producer. But the coordinator still has an entry for the transactional id (p.Local), from the
+		// clients' earlier time on this cluster. The coordinator may mistake that entry for a successor, and fence the producer.
+		// falseFenceExchange catches this error, and treats the producer as moved.
 		a.Handler.Handle(&falseFenceExchange{Exchange: x, Poster: x.(virtual.Poster), a: a})
 	default: // the inner handler may know more about the producer from the mirror
 		a.Handler.Handle(x)
 	}
 }
 
-// abortsCommittedTxn reports whether the transaction that the producer aborts is one that the mirror has seen committed on the lost
-// cluster. The producer epoch identifies the transaction only with KIP-890 (OwnEpoch). A resumed producer has worked on this cluster since
-// the switch, so it aborts a later transaction.
+// abortsCommittedTxn reports whether the producer aborts a transaction that the mirror has seen committed on the lost cluster. The producer
+// epoch identifies the transaction only with KIP-890 (OwnEpoch). If a.resumed is set, the producer has worked on this cluster since the
+// switch, so it aborts a later transaction.
 func (a *adoptionRequest) abortsCommittedTxn() bool {
 	return a.q.OwnEpoch && a.history.Outcome == producers.Committed && !a.resumed
 }
 
-// renewIdentity serves a request for a new producer id and epoch. It adopts the producer first, and forwards the request with the adopted
-// identity, so that the coordinator recognises a retry of the request.
+// renewIdentity serves a moved producer's request for a new producer id and epoch. Lockstep first takes the transactional id over, and
+// forwards the request with the producer id and epoch from that takeover. This lets the coordinator recognise a retry of the request.
 func (a *adoptionRequest) renewIdentity() {
 	a.nextTry(func() { a.serve(a.x, a.q) }, func() {
 		if !a.serveIfAdopted() {
@@ -84,8 +85,8 @@ func (a *adoptionRequest) renewIdentity() {
 	})()
 }
 
-// abortAdopted responds to the abort of an adopted producer that uses KIP-890. The producer has no transaction on this cluster, and expects
-// its next producer id and epoch in the response.
+// abortAdopted responds to the abort of a moved KIP-890 producer whose transactional id Lockstep has already taken over. The producer has
+// no transaction on this cluster, and expects its next producer id and epoch in the response.
 func (c *ProducerAdopter) abortAdopted(x virtual.Exchange, q *kmsg.EndTxnRequest, p txnnote.IDState) {
 	virtual.AbortWithNewID(x, q, timeoutOf(p), func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 		virtual.SendRequest(x, next, done)
@@ -113,11 +114,12 @@ func (w *adoptOnAbortExchange) Reply(body [][]byte) {
 	}
 }
 
-// falseFenceExchange wraps a request of a transactional producer that may have moved without the switch knowing of it. If the response
-// fences the producer, the wrapper discards the response and treats the producer as moved.
+// falseFenceExchange wraps a request of a transactional producer that may have moved to this cluster unnoticed by the switch. If the
+// response fences the producer, the wrapper discards the response and treats the producer as moved.
 //
-// Such a fencing is false, because nobody has taken the transactional id since the switch. The coordinator mistakes a producer from the
-// clients' earlier time on this cluster for a successor, and the mirror may have seen too little of the moved producer to correct that.
+// Such a fencing is false, because nobody has taken the transactional id since the switch. The coordinator still has a producer from the
+// clients' earlier time on this cluster, and mistakes it for a successor. The mirror may have seen too few of the moved producer's batches
+// to correct that mistake.
 type falseFenceExchange struct {
 	virtual.Exchange
 	virtual.Poster
@@ -143,9 +145,9 @@ func (s *falseFenceExchange) Reply(body [][]byte) {
 	s.a.serveMoved(s.Exchange, s.a.q, s.a.handover(s.a.q.TransactionalID))
 }
 
-// resume serves a producer whose adoption the ledger has lost, for example after an import from an old export. The stored sequence numbers
-// may be lost too, so the producer must abort, and is adopted again. now is the identity with which the producer has worked on this
-// cluster.
+// resume serves a moved producer after the ledger has lost the producer id that Lockstep got for it. That can happen after an import from
+// an old export. The stored sequence numbers may be lost too. So the producer must abort, and Lockstep takes its transactional id over
+// again. The parameter now has the producer id and epoch with which the producer has worked on this cluster.
 func (a *adoptionRequest) resume(now *producers.Holder) {
 	a.p.MustAbort = true
 	a.resumed = true

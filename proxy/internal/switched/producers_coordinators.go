@@ -53,8 +53,8 @@ func (c Coordinators) describe(ctx context.Context, ids ...string) (map[string]*
 	return found, nil
 }
 
-// TxnIDSnapshot lists which producer had each transactional id of one cluster at a switch, taken while the front's clients could not change
-// that. It is used to recognise the producers that have moved.
+// TxnIDSnapshot lists which producer had each transactional id of one cluster at a switch. It is read while the front's clients can't take
+// an id over. The proxy uses it to recognise the producers that have moved.
 type TxnIDSnapshot struct {
 	coordinators Coordinators
 	done         atomic.Bool

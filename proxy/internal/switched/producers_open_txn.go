@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// TxnAborter is the request handler that makes each transactional producer abort once after a switch, so that the producer gets a new
-// producer id and goes on (W5). It responds to a moved producer's requests until the producer has registered its transactional id on the
+// TxnAborter is the request handler that makes each transactional producer abort once after a switch. The producer then gets a new producer
+// id and goes on (W5). The handler responds to a moved producer's requests until the producer has registered its transactional id on the
 // new cluster. It passes all other requests to the inner handler.
 type TxnAborter struct {
 	Handler
@@ -49,8 +49,7 @@ func (t *TxnAborter) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool
 	return t.undecided(hdr, frame) || t.Handler.NeedsHandler(hdr, frame)
 }
 
-// undecided reports whether a request has a transactional id whose producer may have moved, and has not got a producer id from this cluster
-// yet.
+// undecided reports whether a request comes from a transactional producer that may have moved and has no producer id from this cluster yet.
 func (t *TxnAborter) undecided(hdr protocol.RequestHeader, frame []byte) bool {
 	if !t.isRecentTxnRequest(hdr) {
 		return false
@@ -124,15 +123,15 @@ func (t *TxnAborter) decide(x virtual.Exchange, q *txnRequest) {
 	t.thisCluster.coordinators.Go(func(ctx context.Context) {
 		now, err := t.thisCluster.coordinators.describe(ctx, id)
 		x.(virtual.Poster).Post(func() {
-			switch judgement := o.TreatmentOf(q.Txn); {
+			switch treatment := o.TreatmentOf(q.Txn); {
 			case errors.Is(err, kerr.TransactionalIDAuthorizationFailed), err == nil && o.UsedSinceSwitch(now[id]):
 				t.taken.Store(id, true)
 				t.Handler.Handle(x)
-			case judgement == producers.PassThrough:
+			case treatment == producers.PassThrough:
 				t.Handler.Handle(x)
 			case err != nil: // the client retries after the connection closes
 				x.Close(virtual.FaultBrokerEOF, fmt.Errorf("describe transactional id %q: %w", id, err))
-			case judgement == producers.Zombie:
+			case treatment == producers.Zombie:
 				q.respond(x, kerr.InvalidProducerEpoch.Code)
 			default:
 				t.serveMoved(x, q, o)

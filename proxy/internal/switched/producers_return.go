@@ -74,7 +74,8 @@ func (r *ReturnHandler) needsOrdering(hdr protocol.RequestHeader, frame []byte) 
 	return nil
 }
 
-// NeedsHandler reports true only for a producer's first batches after its return. All other requests are edited while they are forwarded.
+// NeedsHandler reports true only for an idempotent producer's first batches after its return to the source. All other requests are edited
+// while they are forwarded.
 func (r *ReturnHandler) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	return r.needsOrdering(hdr, frame) != nil
 }

@@ -17,8 +17,8 @@ func (q *txnRequest) identity() txnnote.Identity {
 	return txnnote.Identity{ID: q.ProducerID, Epoch: q.Epoch}
 }
 
-// rewriteIdentity replaces the producer id and epoch of the request in place. If lower is not nil, it also lowers each batch's sequence
-// numbers by the result of lower. If the request can't be rewritten, it closes the connection and returns false.
+// rewriteIdentity replaces the producer id and epoch of the request in place. If the function lower is not nil, its result is subtracted
+// from each batch's base sequence. If the request can't be rewritten, rewriteIdentity closes the connection and returns false.
 func (q *txnRequest) rewriteIdentity(x virtual.Exchange, to txnnote.Identity, lower func(topic string, id [16]byte, partition int32) int32) bool {
 	from := q.identity()
 	q.ProducerID = to.ID

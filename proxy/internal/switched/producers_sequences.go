@@ -15,33 +15,33 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A broker expects a producer's new epoch to begin with sequence number 0, so the proxy lowers an adopted producer's sequence numbers. The
-// amount is unknown if the producer's old cluster is lost, or if its batches have failed. The proxy then takes the amount from the
-// producer's first batch to each partition, and stores it in the ledger before the broker gets the batch.
+// A broker expects a producer's new epoch to begin with sequence number 0, so the proxy subtracts an amount from a moved producer's
+// sequence numbers. The amount is unknown if the producer's old cluster is lost, or if its batches have failed. The proxy then uses the
+// base sequence of the producer's first batch to each partition. It stores that number in the ledger before the broker gets the batch.
 
 func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 	if name != "" {
 		return name
 	}
-	own, _ := c.book.View.TopicByID(id)
-	alias, _ := c.book.View.TopicByAlias(id)
+	own, _ := c.notes.View.TopicByID(id)
+	alias, _ := c.notes.View.TopicByAlias(id)
 	return cmp.Or(own, alias)
 }
 
-// sequenceShift returns by how much a producer's sequence numbers are lowered in a partition. known is false if the amount must still be
-// learnt from the producer's first batch. That applies even to a topic that is not in this ledger, because the producer may have written to
-// it on the other cluster without the topic being mirrored.
-func (c *ProducerAdopter) sequenceShift(book txnnote.Store, id string, p txnnote.IDState, topic string, partition int32) (by int32, known bool) {
+// sequenceShift returns the amount that the proxy subtracts from a moved producer's sequence numbers in a partition. known is false if the
+// amount must still be learnt from the producer's first batch. That can apply even to a topic that is not in this ledger. The producer may
+// have written to such a topic on the other cluster, although the topic was not mirrored.
+func (c *ProducerAdopter) sequenceShift(notes txnnote.Store, id string, p txnnote.IDState, topic string, partition int32) (by int32, known bool) {
 	by, known = p.Next[topic][partition]
 	if known || !p.Partial || topic == "" {
 		return by, true
 	}
-	return book.FirstSequence(c.stay, id, topic, partition)
+	return notes.FirstSequence(c.atSwitch, id, topic, partition)
 }
 
-// firstSequences returns the base sequences of a Produce request's batches, for the partitions in which the sequence shift is not known
-// yet.
-func (c *ProducerAdopter) firstSequences(book txnnote.Store, q *txnRequest, p txnnote.IDState) txnnote.Sequences {
+// firstSequences returns the base sequences of a Produce request's batches. It covers only the partitions for which sequenceShift doesn't
+// know yet how much to subtract from the producer's sequence numbers.
+func (c *ProducerAdopter) firstSequences(notes txnnote.Store, q *txnRequest, p txnnote.IDState) txnnote.Sequences {
 	if !p.Partial {
 		return nil
 	}
@@ -49,7 +49,7 @@ func (c *ProducerAdopter) firstSequences(book txnnote.Store, q *txnRequest, p tx
 	for _, t := range q.produce.Topics {
 		topic := c.topicOf(t.Name, t.ID)
 		for _, part := range t.Partitions {
-			_, known := c.sequenceShift(book, q.TransactionalID, p, topic, part.Partition)
+			_, known := c.sequenceShift(notes, q.TransactionalID, p, topic, part.Partition)
 			if b, _, err := protocol.NextBatch(part.Records); err == nil && !known {
 				first.Add(topic, part.Partition, b.BaseSequence())
 			}
@@ -69,7 +69,7 @@ func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest,
 	poll = func() {
 		// Read the ledger to its end, because another instance may have stored the sequence number of an earlier batch. If both batches
 		// were lowered to 0, the broker would mistake this one for a duplicate.
-		now, read := c.book.View.SyncedSince(began)
+		now, read := c.notes.View.SyncedSince(began)
 		if !read {
 			x.After(adoptionPoll, poll)
 			return
@@ -78,10 +78,10 @@ func (c *ProducerAdopter) storeFirstSequences(x virtual.Exchange, q *txnRequest,
 			x.After(adoptionPoll, poll)
 			return
 		}
-		first := c.firstSequences(c.book.In(now), q, p)
+		first := c.firstSequences(c.notes.In(now), q, p)
 		c.thisCluster.coordinators.Go(func(ctx context.Context) {
 			defer c.storing.Delete(id)
-			if c.persist(ctx, id, func() error { return c.book.PutFirstSequences(ctx, c.stay, id, first) }) {
+			if c.persist(ctx, id, func() error { return c.notes.PutFirstSequences(ctx, c.atSwitch, id, first) }) {
 				x.(virtual.Poster).Post(func() { c.serve(x, q) })
 			}
 		})

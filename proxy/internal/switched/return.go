@@ -99,9 +99,9 @@ func (r *ReturnHandler) EditRequest(hdr protocol.RequestHeader, fromHandler bool
 // lowerEpochs converts the two leader epochs of a request into the source's epochs. current is the partition's current epoch, and position
 // is the epoch of the consumer's position.
 //
-// A current epoch from before the return becomes 0, which the broker fences unless its epoch really is 0. position may be an epoch that
-// only the destination had, for example from a ListOffsets response. The source would treat that epoch as unknown, and the client would
-// reset its position. So position is capped at the current epoch.
+// A current epoch from before the clients returned to the source becomes 0. The broker fences that epoch unless its own epoch really is 0.
+// position may be an epoch that only the destination had, for example from a ListOffsets response. The source would treat that epoch as
+// unknown, and the client would reset its position. So position is capped at the current epoch.
 func (r *ReturnHandler) lowerEpochs(current, position int32) (newCurrent, newPosition int32) {
 	if current < 0 {
 		return current, position

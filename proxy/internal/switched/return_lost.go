@@ -12,16 +12,16 @@ import (
 
 // This file handles consumers that come back from a lost cluster, on which they have read records that were never copied to this cluster.
 
-// WithEnds sets the offsets at which this cluster's logs ended when the clients came back, for the partitions that were not copied back
-// from a lost cluster. r reports these offsets to consumers that validate their positions.
+// WithEnds sets this cluster's log end offsets at the time when the clients came back from a lost cluster. They cover the partitions that
+// had not been copied back from that cluster. The handler reports these offsets to consumers that validate their positions.
 func (r *ReturnHandler) WithEnds(e returnnote.Ends) *ReturnHandler {
 	r.ends = e
 	return r
 }
 
-// lowerOrRefuse is like lowerEpochs, but makes a Fetch with an epoch from before the return fail, so that the consumer validates its
-// position first. Epoch 0 would not do, because a broker that has never had an election accepts it. So the broker gets an epoch that it
-// doesn't know, and raiseFetch turns the resulting error into FENCED_LEADER_EPOCH.
+// lowerOrRefuse is like lowerEpochs, but makes a Fetch fail if its leader epoch is from before the clients returned to the source. The
+// consumer then validates its position first. Epoch 0 would not cause an error, because a broker that has never had an election accepts it.
+// So the broker gets an unknown epoch, and raiseFetch turns the resulting error into FENCED_LEADER_EPOCH.
 func (r *ReturnHandler) lowerOrRefuse(current, position int32) (newCurrent, newPosition int32) {
 	if current >= 0 && current < r.epochShift {
 		return math.MaxInt32, position
@@ -29,9 +29,9 @@ func (r *ReturnHandler) lowerOrRefuse(current, position int32) (newCurrent, newP
 	return r.lowerEpochs(current, position)
 }
 
-// lostPositions finds the partitions of an OffsetForLeaderEpoch request whose epoch only a lost cluster had. For each, it returns the log's
-// end offset at the time when the clients came back. The broker would return its present end offset, and the consumer would skip the
-// records that were written since.
+// lostPositions finds the partitions of an OffsetForLeaderEpoch request whose leader epoch existed only on a lost cluster. For each
+// partition, it returns the log end offset at the time when the clients came back. The broker would return its present end offset, and the
+// consumer would skip the records that were written since.
 func (r *ReturnHandler) lostPositions(hdr protocol.RequestHeader, body []byte) map[partkey.Key]int64 {
 	if hdr.Key != protocol.KeyOffsetForLeaderEpoch || len(r.ends) == 0 {
 		return nil
@@ -51,8 +51,8 @@ func (r *ReturnHandler) lostPositions(hdr protocol.RequestHeader, body []byte) m
 	return lost
 }
 
-// isLostClusterEpoch reports whether the leader epoch of a consumer's position is above the source's real epoch and below the raised
-// epochs. Only the lost cluster can have had such an epoch.
+// isLostClusterEpoch reports whether the leader epoch of a consumer's position can only have come from the lost cluster. Such an epoch is
+// above the source's real epoch, and below the raised epochs that the proxy shows to clients.
 func (r *ReturnHandler) isLostClusterEpoch(current, position int32) bool {
 	return current >= r.epochShift && current-r.epochShift < position && position < r.epochShift
 }

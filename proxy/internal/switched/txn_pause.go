@@ -18,8 +18,9 @@ import (
 // implicitAddVersion is the first version of Produce that needs no AddPartitionsToTxn before it (KIP-890).
 const implicitAddVersion = 12
 
-// MayBeginTxn reports whether a request of this API can be the first request of a transaction. It returns false for InitProducerId. That
-// request must not be delayed either, because Flink sends it between the flush of a transaction and the commit.
+// MayBeginTxn reports whether a request of this API can be the first request of a transaction. A front delays such requests before a
+// switch. InitProducerId begins no transaction. It also must not be delayed, because Flink sends it between the flush of a transaction and
+// the commit.
 func MayBeginTxn(key, version int16) bool {
 	switch key {
 	case protocol.KeyProduce:
@@ -49,7 +50,7 @@ func PeekTxnID(start []byte) (id string, ok bool) {
 type TxnPause struct {
 	Coordinators
 
-	turn     ctxsync.Lock
+	listLock ctxsync.Lock
 	open     []string // transactional ids that have an open transaction
 	listedAt time.Time
 }
@@ -57,7 +58,7 @@ type TxnPause struct {
 const (
 	// openListTTL is how long the list of open transactions is cached. All waiting requests share the list.
 	openListTTL = 100 * time.Millisecond
-	// commitSkew is the longest time that is assumed to pass between the commits of a Flink sink's subtasks for one Flink checkpoint.
+	// commitSkew is the assumed maximum time between the first and the last subtask of a Flink sink committing the same Flink checkpoint.
 	commitSkew = time.Second
 )
 
@@ -102,10 +103,10 @@ func (h *TxnPause) Await(ctx context.Context, id string) bool {
 }
 
 func (h *TxnPause) openIDs(ctx context.Context) []string {
-	if h.turn.Acquire(ctx) != nil {
+	if h.listLock.Acquire(ctx) != nil {
 		return nil
 	}
-	defer h.turn.Release()
+	defer h.listLock.Release()
 	if time.Since(h.listedAt) > openListTTL {
 		ctx, cancel := context.WithTimeout(ctx, coordinatorTimeout)
 		defer cancel()

@@ -27,7 +27,7 @@ type produce struct {
 	noResponse   bool           // the client sent acks=0
 
 	switchSeenAt time.Time // when the request first found that a switch has moved the clients to this cluster
-	redirected   []string  // the topics that redirect has refused
+	redirected   []string  // the topics that were refused early, so that the client finds their new leaders (see redirect)
 }
 
 // stoppedPart is the entry of a failed-over (STOPPED) partition in a Produce request. The proxy keeps it to check that the write is safe,
@@ -38,7 +38,7 @@ type stoppedPart struct {
 	p            *protocol.ProducePartition
 	noProducerID bool // the producer has no id, so the broker detects no duplicates
 
-	arrival producers.PartitionProducer // set by checkOrder if the producer has moved from the other cluster
+	movedProducer producers.PartitionProducer // set by checkOrder if the producer has moved from the other cluster
 }
 
 func (h *Handlers) handleProduce(x Exchange, version int16, body []byte) {
@@ -80,7 +80,8 @@ func (f *produce) start() {
 	h.checkNative(x, false, checks, func() {
 		for _, s := range f.stoppedParts { // The ledger may have changed during the check.
 			if s.code == retryLater {
-				// This refusal can replace the refusal that checkOrder would cause later, which saves the client a retry.
+				// The batch is about to be refused anyway, and checkOrder can count that as its own refusal. This saves the client a second
+				// retry.
 				f.checkOrder(s)
 			}
 			if s.code != 0 {
@@ -190,9 +191,9 @@ func (f *produce) mayProduce(topic string, id [16]byte, p *protocol.ProduceParti
 	return 0, ""
 }
 
-// authorise sends the broker an empty Produce for the refused partitions. A client without the right to write then gets the broker's error,
-// and learns nothing about the mirror. The broker checks the ACLs first, and then rejects the empty set of records with INVALID_RECORD, so
-// nothing is written.
+// authorise sends the broker a Produce without records for the refused partitions. A client without the right to write then gets the
+// broker's error, and learns nothing about the mirror. Nothing is written, because the broker rejects the empty request with INVALID_RECORD
+// after it has checked the ACLs.
 func (f *produce) authorise(done func()) {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version = f.q.Version
@@ -310,12 +311,12 @@ func (f *produce) replyWithProxyAddresses(body []byte) {
 	f.x.Reply([][]byte{body})
 }
 
-// translateResponse converts the base offsets of STOPPED partitions from the broker's offsets to those that clients see. It uses the span
-// (range of the log) that contains each offset, which may not be the newest span (H8).
+// translateResponse converts the base offsets of STOPPED partitions from the broker's offsets to the offsets that clients see. Each range
+// of the log (span) has its own conversion, and a base offset may lie in an older range (H8).
 //
-// An offset in the range written since the last failover belongs to a new record or a true duplicate. A lower offset has two possible
-// causes: the broker has lost the end of its log, or it has matched the producer's sequence number to an older batch. To distinguish the
-// two, translateResponse checks whether the broker still has the whole log below that range.
+// An offset in the range that clients have written since the last failover belongs to a new record or a true duplicate. A lower offset has
+// two possible causes. The broker has lost the end of its log, or it has matched the producer's sequence number to an older batch. So
+// translateResponse then checks whether the broker has lost records.
 func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 	type place struct {
 		s *stoppedPart
@@ -343,12 +344,13 @@ func (f *produce) translateResponse(r *kmsg.ProduceResponse, done func()) {
 			if s == nil {
 				continue
 			}
-			a.LogStartOffset = min(a.LogStartOffset, -1) // clears the broker's offset, but keeps the special value moved.NoRetry
+			// This hides the broker's own log start from the client, but keeps the special value moved.NoRetry.
+			a.LogStartOffset = min(a.LogStartOffset, -1)
 			if a.ErrorCode != 0 || a.BaseOffset < 0 {
 				continue
 			}
-			if s.arrival.ID != 0 {
-				f.h.order.MarkWritten(s.arrival)
+			if s.movedProducer.ID != 0 {
+				f.h.order.MarkWritten(s.movedProducer)
 			}
 			s.log = f.h.snapshot(s.key, s.id) // the ledger may have changed since the request (H10)
 			if s.log == nil {

@@ -31,11 +31,11 @@ func (f *produce) admit(s *stoppedPart) {
 	if b == nil || f.h.moves == nil {
 		return
 	}
-	stop := f.h.moves.FailoverProducers(s.log.Record)
-	if stop == nil {
+	failover := f.h.moves.FailoverProducers(s.log.Record)
+	if failover == nil {
 		return
 	}
-	if v, ok := f.alreadyMirrored(s, stop, b); ok {
+	if v, ok := f.alreadyMirrored(s, failover, b); ok {
 		s.p.Acknowledge(v)
 		f.x.Log().Debug("a batch that the source had written was sent again",
 			"topic", s.key.Topic, "partition", s.key.Partition, "offset", v)
@@ -44,16 +44,16 @@ func (f *produce) admit(s *stoppedPart) {
 	if !f.checkOrder(s) {
 		s.code = retryLater
 		s.p.Refuse(s.code, SendOldestFirst)
-	} else if id := f.localProducerID(s, stop, b); id != b.ProducerID() {
+	} else if id := f.localProducerID(s, failover, b); id != b.ProducerID() {
 		b.SetProducerID(id)
 	}
 }
 
-// alreadyMirrored reports whether b is a retry of a batch that was mirrored, and returns that batch's offset v. The proxy then acknowledges
-// b without writing it twice. The parameter stop lists each producer's last mirrored batches at the failover. Earlier batches are missing
-// from the list if the instance that mirrored them was killed.
-func (f *produce) alreadyMirrored(s *stoppedPart, stop *producers.FailoverState, b protocol.Batch) (v int64, ok bool) {
-	v, ok = stop.MirroredOffset(b)
+// alreadyMirrored reports whether b is a producer's retry of a batch that was already mirrored, and returns that batch's offset v. The
+// proxy then acknowledges b without writing it twice. The parameter failover lists each producer's last mirrored batches. That list may be
+// missing earlier batches if the mirroring instance was killed.
+func (f *produce) alreadyMirrored(s *stoppedPart, failover *producers.FailoverState, b protocol.Batch) (v int64, ok bool) {
+	v, ok = failover.MirroredOffset(b)
 	switch {
 	case !ok:
 		return v, false // The batch is not among the producer's last mirrored batches, so it must be written.
@@ -61,26 +61,27 @@ func (f *produce) alreadyMirrored(s *stoppedPart, stop *producers.FailoverState,
 		return v, false // The producer gets no response, and so never retries a batch.
 	case !stillMirrored(s.log.Log, v+int64(b.LastOffsetDelta())):
 		return v, false // The destination has lost the batch since the failover, so it must be written again (H4).
-	case stop.CoversAllRetries(b):
+	case failover.CoversAllRetries(b):
 		return v, true // The list of mirrored batches has every batch that the producer may retry.
 	}
-	// The producer may just have retried an earlier batch that is missing from the list, and that was therefore written again. Then b must
-	// be written too. Otherwise the sequence numbers would have a gap, and the broker would refuse later batches for good.
-	return v, !f.h.order.SawEarlierBatch(f.arrivalOf(s, stop, b), b)
+	// The list of mirrored batches is incomplete. If the producer has just retried an earlier batch that is not listed, the proxy has
+	// written that batch again. Then b must be written too, or the broker would find a gap in the sequence numbers and refuse all later
+	// batches.
+	return v, !f.h.order.SawEarlierBatch(f.partitionProducer(s, failover, b), b)
 }
 
-func (f *produce) arrivalOf(s *stoppedPart, stop *producers.FailoverState, b protocol.Batch) producers.PartitionProducer {
-	return producers.PartitionProducer{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.localProducerID(s, stop, b)}
+func (f *produce) partitionProducer(s *stoppedPart, failover *producers.FailoverState, b protocol.Batch) producers.PartitionProducer {
+	return producers.PartitionProducer{Topic: s.log.Topic, Partition: s.key.Partition, ID: f.localProducerID(s, failover, b)}
 }
 
 // SendOldestFirst is the message for a batch that [producers.OrderGuard] refuses.
 const SendOldestFirst = "the producer has moved to this cluster: it must send its oldest unanswered batch first"
 
-func (f *produce) localProducerID(s *stoppedPart, stop *producers.FailoverState, b protocol.Batch) int64 {
+func (f *produce) localProducerID(s *stoppedPart, failover *producers.FailoverState, b protocol.Batch) int64 {
 	if f.h.clientsOf(s.log).OnThisCluster {
-		return stop.MovedID(b.ProducerID())
+		return failover.MovedID(b.ProducerID())
 	}
-	return stop.IDFor(b.ProducerID())
+	return failover.IDFor(b.ProducerID())
 }
 
 // checkOrder returns false if the batch may have overtaken an earlier batch of its producer in a way that the broker can't detect (W17).
@@ -90,18 +91,18 @@ func (f *produce) checkOrder(s *stoppedPart) bool {
 	if b == nil || f.h.moves == nil || f.q.Acks == 0 {
 		return true
 	}
-	stop := f.h.moves.FailoverProducers(s.log.Record)
+	failover := f.h.moves.FailoverProducers(s.log.Record)
 	now := f.h.now()
-	if stop == nil || now.Sub(stop.At) >= producers.Retention {
+	if failover == nil || now.Sub(failover.At) >= producers.Retention {
 		return true
 	}
-	who := f.arrivalOf(s, stop, b)
-	if _, ok := f.alreadyMirrored(s, stop, b); ok || who.ID == b.ProducerID() {
-		// An unchanged id means that the producer has never used the other cluster.
+	who := f.partitionProducer(s, failover, b)
+	if _, ok := f.alreadyMirrored(s, failover, b); ok || who.ID == b.ProducerID() {
+		// The batch is already mirrored, or its producer keeps its id and so has never used the other cluster. The order needs no check.
 		return true
 	}
-	s.arrival = who
-	return f.h.order.Admit(s.arrival, b, stop.IsNextBatch(b), now)
+	s.movedProducer = who
+	return f.h.order.Admit(s.movedProducer, b, failover.IsNextBatch(b), now)
 }
 
 // stillMirrored reports whether client-visible offset v lies in a mirrored range of the log. This can change: if the destination loses

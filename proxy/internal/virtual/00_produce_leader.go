@@ -18,7 +18,7 @@ const (
 
 // addLeaderHints adds the current leader to each partition that was refused with a retriable error, as a broker would. Without the hint,
 // franz-go waits up to 5 s for its next metadata (MetadataMinAge). The hint helps even if this broker is the leader, because the leader
-// epoch is new after a switch. The result still contains the brokers' own addresses.
+// epoch is new after a switch. The body that done gets still contains the brokers' own addresses.
 func (f *produce) addLeaderHints(body []byte, done func(body []byte)) {
 	topics := f.redirected
 	for _, s := range f.stoppedParts {

@@ -28,22 +28,23 @@ type fetch struct {
 	deadline     time.Time
 	lookupBudget lookupBudget // the time left for this round's look-ups
 	bytesRead    int64        // bytes of batches read
-	rounds       int          // the number of rounds that found nothing to return
+	rounds       int          // the number of fetches from the broker that found nothing to return
 
 	resp protocol.FetchResponse // the broker's newest response
-	// uncommittedResp is the response to the extra read_uncommitted request. The extra request is needed because one Fetch has only one
-	// isolation level (H16).
+	// uncommittedResp is the response to a second Fetch, for the partitions that the proxy must read with read_uncommitted. These
+	// partitions need their own Fetch, because a Fetch has only one isolation level (H16).
 	uncommittedResp  protocol.FetchResponse
 	buffers          [][]byte   // the buffers of both responses
 	budget           byteBudget // the bytes that still fit into this round's response
 	maxRequested     int32      // the highest MaxBytes sent to the broker
 	throttle         int32
 	boundsPrefetched bool // this round has requested the log starts and ends that its look-ups need
-	waitShortened    bool // this round gave the broker less time than the client allows
+	waitShortened    bool // waitShortened is set if the newest Fetch to the broker had a shorter wait than the client allows.
 }
 
-// blockedPause is the pause before the next round when a batch may not be returned yet. There are two such cases. The batch follows a gap
-// that the mirroring instance has not checked yet, or this instance has not yet read the batch's leader epoch from the ledger.
+// blockedPause is the pause before the proxy fetches again a batch that it may not return to the client yet. This happens in two cases. The
+// batch follows a gap in the offsets that the mirror has not checked yet. Or this instance has not yet read the batch's leader epoch from
+// the ledger.
 const blockedPause = 100 * time.Millisecond
 
 // maxFetchRead limits the bytes that one Fetch reads while it searches for a visible batch. The client's next Fetch continues the search.
@@ -105,7 +106,7 @@ func (f *fetch) sendRound() {
 		return
 	}
 
-	var main, side, tiny []*fetchPart
+	var main, uncommitted, decided []*fetchPart
 	wait := f.brokerWait()
 	for _, p := range f.parts {
 		p.fromUncommitted = false
@@ -113,26 +114,26 @@ func (f *fetch) sendRound() {
 		case p.mirror && p.decided():
 			// The proxy already has the result for this partition, so the broker must not wait. The partition is still sent to the broker,
 			// because the broker authorises the client (I15), and the broker's errors take precedence.
-			tiny = append(tiny, p)
+			decided = append(decided, p)
 			wait = 0
 		case p.mirror && f.q.IsolationLevel != 0 && f.x.State().cursor(p.partKey, p.log).readUncommitted:
 			// An open transaction would block this consumer, so an extra request reads the partition with read_uncommitted (H16).
-			side = append(side, p)
+			uncommitted = append(uncommitted, p)
 			p.fromUncommitted = true
 		default:
 			main = append(main, p)
 		}
 	}
-	main = append(main, tiny...)
+	main = append(main, decided...)
 
 	switch {
-	case len(side) == 0:
+	case len(uncommitted) == 0:
 		f.send(main, wait, f.q.IsolationLevel, &f.resp, f.processResponse)
 	case len(main) == 0:
-		f.send(side, wait, 0, &f.uncommittedResp, f.processResponse)
+		f.send(uncommitted, wait, 0, &f.uncommittedResp, f.processResponse)
 	default:
 		// The read_uncommitted request goes first and doesn't wait. If it returns records, the main request doesn't wait either.
-		f.send(side, 0, 0, &f.uncommittedResp, func() {
+		f.send(uncommitted, 0, 0, &f.uncommittedResp, func() {
 			for i := range f.uncommittedResp.Topics {
 				for j := range f.uncommittedResp.Topics[i].Partitions {
 					if len(f.uncommittedResp.Topics[i].Partitions[j].Records) > 0 {
@@ -247,12 +248,13 @@ func (p *fetchPart) brokerChecksLastEpoch() bool {
 	case p.log == nil || p.decided():
 		return false // The proxy responds with its own error or diverging epoch, whatever the broker finds.
 	case p.refusalChecked:
-		// The broker has already refused this position once, and the proxy has since checked the position against the ledger's epochs. The
-		// broker would wrongly refuse it again, because the broker forgets an epoch that has no records left, while the ledger keeps it.
+		// The broker has already refused the client's position once, and the proxy has since checked the position against the ledger's
+		// epochs. The broker would wrongly refuse the position again. Unlike the ledger, the broker forgets an epoch that has no records
+		// left.
 		return false
 	}
-	// Only the broker knows the end offsets of the epochs that clients have written since the failover. Those records begin at the broker's
-	// offset PStart. So the broker can check the epoch only if the read begins at or above PStart.
+	// Only the broker knows where the epochs of the records written since the failover end. Those records begin at the broker's offset
+	// PStart, so the broker can check the epoch only for a read at or above PStart.
 	return isNativeEpoch(p.log.Log, p.lastEpoch) && p.p >= p.log.Log.Open().PStart
 }
 
@@ -301,7 +303,7 @@ func (f *fetch) endRound() {
 func (f *fetch) nextRound() {
 	f.rounds++
 	for _, r := range f.readers {
-		r.bounded = false
+		r.hasBounds = false
 	}
 	for _, body := range f.buffers { // None of these responses will be sent to the client.
 		f.x.Release(body)
@@ -363,8 +365,8 @@ func replyFetch(x Exchange, resp *protocol.FetchResponse) {
 	x.Reply(parts.Bufs())
 }
 
-// isClientError reports whether code is a broker's error that the proxy passes on to the client for a mirror partition. That is every error
-// except OFFSET_OUT_OF_RANGE, which refers to the broker's offset and not to the client's.
-func isClientError(code int16) bool {
+// passesToClient reports whether the proxy passes a broker's error for a mirror partition on to the client. It passes every error except
+// OFFSET_OUT_OF_RANGE, which refers to the broker's offset and not to the client's.
+func passesToClient(code int16) bool {
 	return code != 0 && code != kerr.OffsetOutOfRange.Code
 }

@@ -29,7 +29,7 @@ func BenchmarkShow(b *testing.B) {
 				x.SetBase(v, 7)
 				wire, stamps = append(wire, x...), append(stamps, s)
 			}
-			p := &fetchPart{chain: -1, log: &ledger.Partition{Live: &ledger.LocalState{}, Log: &epoch.Log{
+			p := &fetchPart{prevEnd: -1, log: &ledger.Partition{Live: &ledger.LocalState{}, Log: &epoch.Log{
 				Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 1, PEpoch: 7, PEnd: -1}}, Chain: epoch.Chain{{Epoch: 3}}, LastGen: 1,
 			}}}
 			b.ReportAllocs()

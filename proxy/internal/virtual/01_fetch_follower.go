@@ -29,9 +29,9 @@ type followerReferral struct {
 	stayUntil time.Time // until this time, the client's rack is not sent to the broker
 }
 
-// replicaBounds finds the log start and end on a broker that may be a follower. A follower refuses ListOffsets, so its bounds come from a
-// Fetch. That Fetch reads at the newest offset that the mirroring instance has confirmed, or at the follower's log start if the follower
-// doesn't have that offset.
+// replicaBounds finds the log start and end on a broker that may be a follower. A follower refuses ListOffsets, so the bounds then come
+// from a Fetch response. The Fetch reads at the newest offset that the mirror has confirmed. If the follower doesn't have that offset, the
+// Fetch reads at the follower's log start.
 func (f *fetch) replicaBounds(p *fetchPart, r *logReader, cb func(code int16)) {
 	r.bounds(func(code int16) {
 		follower := code == kerr.NotLeaderForPartition.Code && f.q.Version > lastFetchFromLeader
@@ -68,8 +68,8 @@ func (r *logReader) boundsAt(p *ledger.Partition, at int64, cb func(code int16))
 		}
 		r.start = c.start
 		r.end = limitToVisible(p, c.hw)
-		r.bounded = true
-		r.private = newPartitionIndex(spansOf(p), -1)
+		r.hasBounds = true
+		r.private = newPartitionIndex(spanVersionOf(p), -1)
 		cb(0)
 	})
 }

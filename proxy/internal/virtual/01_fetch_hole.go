@@ -39,7 +39,7 @@ func (f *fetch) brokerWait() time.Duration {
 				wait = min(wait, 0)
 			}
 		case !p.decided() && !p.waitSkipped && p.endAfterLastRecord(maxOffset) >= 0:
-			// The consumer has received all records, and only the source's last markers remain.
+			// The consumer has received all records, and only needs a marker to reach the source's end offset. So the broker must not wait.
 			wait = min(wait, 0)
 			p.waitSkipped = true
 		case p.log.Record != nil && p.log.Record.State == epoch.StateStopping:
@@ -54,15 +54,20 @@ func (f *fetch) brokerWait() time.Duration {
 // the failover.
 func (p *fetchPart) isBeforeHole(s *epoch.Span) bool {
 	if p.offset < s.VStart && p.p >= s.PStart {
-		return true // The client's offset lies below the span, but the broker's offset for it (p.p) is in the span already.
+		// The client's offset lies before the records written since the failover, but the broker's offset to read from (p.p) has already
+		// reached them.
+		return true
 	}
-	// The read has skipped hidden batches inside the span, but the client's offset is still before them.
+	// The read may have skipped hidden batches among the records written since the failover, while the client's offset is still before
+	// those batches.
 	return p.skipsHiddenNative(p.p)
 }
 
 // clientExposesMarkers reports whether the client may be kafka-go's Reader, which passes transaction markers to its application like
-// records. Such a client gets no marker at an offset where the source had none, and waits for the next record instead. Two other clients
-// use this Fetch version: Java differs because it uses sessions, and sarama doesn't expose its position.
+// records. Such a client gets no marker at an offset where the source had none, and waits for the next record instead.
+//
+// The guess rests on Fetch version 10 without a session. The Java client uses sessions at that version. sarama may match too, but doesn't
+// show its position to the application.
 func (f *fetch) clientExposesMarkers() bool {
 	return f.q.Version == 10 && f.q.SessionEpoch == sessionEpochFinal
 }
@@ -79,7 +84,8 @@ func (f *fetch) holeEnd(p *fetchPart, c *cursor, raw protocol.FetchPartition, ou
 		// The broker has sent a batch that may not be returned yet, or that doesn't fit. A marker could make the consumer skip that batch.
 		return -1
 	case out.next < s.PStart || raw.HighWatermark < s.PStart:
-		// The read, or the broker's high watermark, has not reached the log's newest span, so more records may lie before that span.
+		// The read or the broker's high watermark has not reached the log's newest range (span). So records may still lie before that
+		// range.
 		return -1
 	}
 
@@ -112,15 +118,16 @@ func (f *fetch) holeEnd(p *fetchPart, c *cursor, raw protocol.FetchPartition, ou
 	return -1
 }
 
-// skipsHiddenNative reports whether a read at the given broker offset skips hidden batches among the records that clients have written
-// since the failover. Such an offset is valid for one request only. The reason is that an unclean election may remove the hidden batches,
-// and clients may then write records at their offsets.
+// skipsHiddenNative reports whether a read at the broker's offset at would skip hidden batches among the records written since the
+// failover. Such an offset is valid for one request only. An unclean election may remove the hidden batches, and clients may then write
+// records at their offsets.
 func (p *fetchPart) skipsHiddenNative(at int64) bool {
 	s := nativeSpan(p.log.Log)
 	return s != nil && at > s.PStart+max(p.offset-s.VStart, 0)
 }
 
-// afterHiddenBatches returns the outcome of a round that found only hidden batches up to the given broker offset.
+// afterHiddenBatches returns what to do next for a partition after a Fetch to the broker has found only hidden batches. The parameter at is
+// the broker's offset after those batches.
 func (f *fetch) afterHiddenBatches(p *fetchPart, c *cursor, at int64) roundOutcome {
 	switch {
 	case !p.skipsHiddenNative(at):
@@ -132,8 +139,8 @@ func (f *fetch) afterHiddenBatches(p *fetchPart, c *cursor, at int64) roundOutco
 	return outSkipped
 }
 
-// verifyHole runs before the proxy advances a consumer past a hole. It checks that the broker still has the whole log below the newest span
-// (H4). If the broker has lost records, new records may later appear in the hole.
+// verifyHole runs before the proxy advances a consumer past a hole. It checks that the broker has lost no records below the log's newest
+// range (H4). After such a loss, new records could later appear in the hole.
 func (f *fetch) verifyHole(p *fetchPart, raw protocol.FetchPartition, out batchSelection, done func(code int16)) {
 	p.otherLeader = false
 	for i := range out.batches {
@@ -153,9 +160,8 @@ func (f *fetch) verifyHole(p *fetchPart, raw protocol.FetchPartition, out batchS
 	f.reader(p.partKey).checkNative(p.log, true, done)
 }
 
-// checkLeader sets p.otherLeader unless the broker still has the leader epoch under which the newest mirrored span was opened. After a
-// leader change, records below the span may have been lost and mirrored again, and this instance's copy of the ledger may not show that
-// yet.
+// checkLeader sets p.otherLeader unless the broker's leader epoch is unchanged since the log's newest mirrored range began. After a leader
+// change, records below that range may have been lost and mirrored again. This instance's copy of the ledger may not show that yet.
 func (f *fetch) checkLeader(p *fetchPart, done func()) {
 	s := p.log.Log.Open()
 	if pe, _ := physicalEpoch(p.log, p.currentEpoch); pe == s.PEpoch && !p.skipEpochCheck {
@@ -205,9 +211,9 @@ func (p *fetchPart) holeMarker(c *cursor, out batchSelection, v int64) protocol.
 	return protocol.MarkerBatch(v-1, e)
 }
 
-// onlyEmptied reports whether the log cleaner has removed all records from the batches that the consumer would get. A broker's response
-// would go on with the next records or the last marker. In a mirrored log, these may lie in another span or be missing, so the consumer
-// needs a marker from the proxy to advance.
+// onlyEmptied reports whether the log cleaner has removed all records from the batches that the consumer would get. The consumer then needs
+// a transaction marker from the proxy to advance. A plain broker would add the next records or the last marker to the same response. In a
+// mirrored log, those may be missing, or lie in another range of the log that needs its own response.
 func (p *fetchPart) onlyEmptied(out batchSelection) bool {
 	native := nativeSpan(p.log.Log)
 	for i := range out.batches {

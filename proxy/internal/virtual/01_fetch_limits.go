@@ -53,7 +53,7 @@ func (f *fetch) chargeBudget(p *fetchPart) {
 // the part of the batch that has been converted to its source form.
 func (out *batchSelection) stopAt(i int, partly bool) {
 	out.next = out.batches[i].at.P
-	out.chain = out.batches[i].chain
+	out.prevEnd = out.batches[i].prevEnd
 	out.full = true
 	if partly {
 		i++

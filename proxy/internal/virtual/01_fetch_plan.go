@@ -24,21 +24,22 @@ type fetchPart struct {
 
 	log       *ledger.Partition // the partition's ledger state when the read was planned
 	p         int64             // the broker's (physical) offset to read from
-	chain     int64             // the client-visible offset at which the batch before p ends, or -1 if unknown
+	prevEnd   int64             // the client-visible offset at which the batch before p ends, or -1 if unknown
 	code      int16             // the proxy's own error; an error from the broker takes precedence
 	diverging epoch.Entry       // the proxy's own DivergingEpoch, if its epoch is >= 0
-	// skipEpochCheck is set if the broker must not check the client's leader epoch. This is needed when the epoch that Metadata shows
-	// translates to a higher epoch than the broker has (see shownEpoch).
+	// skipEpochCheck is set if the client's leader epoch must not be sent to the broker for checking. Metadata can show clients an epoch
+	// that the broker has not reached yet (see shownEpoch), and the broker would refuse that epoch.
 	skipEpochCheck bool
-	// otherLeader is set if the leader may have changed, so that missing records in this round's response don't prove a hole (see
-	// checkLeader).
+	// otherLeader is set if the partition's leader may have changed. Offsets without records in the broker's response are then not certain
+	// to be a hole (see checkLeader).
 	otherLeader bool
-	// inJump is set if the client's offset lies in the range that a detach has skipped, and so is a broker's offset (see
-	// detach_same_offsets.go). The batches then keep the broker's offsets.
+	// inJump is set if the client's offset lies among the offsets that a detach has skipped (see detach_same_offsets.go). The proxy treats
+	// such an offset as the broker's own, and returns the batches with the broker's offsets.
 	inJump bool
-	// waitSkipped is set after a round has not waited for records, because only the source's last markers remained for the consumer.
+	// waitSkipped is set once the proxy has fetched without waiting, because the consumer had all records and only needed to reach the
+	// source's end offset.
 	waitSkipped bool
-	// refusalChecked is set after outOfRange has checked the broker's refusal of the position.
+	// refusalChecked is set once the proxy has rechecked the client's position, after the broker reported it as out of range or diverged.
 	refusalChecked bool
 	// readUncommitted is set if the partition goes into the extra read_uncommitted request. One Fetch has one isolation level for all its
 	// partitions (H16).
@@ -108,7 +109,9 @@ type sessionPlan struct {
 // unchanged.
 func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionPlan {
 	parts, forgotten := requestedParts(q)
-	version := h.view.TopicsVersion() // The version is read first, so that a topic added during this function makes it outdated.
+	// The version of the set of mirror topics is read first. If a mirror topic is added during this function, the next request then sees a
+	// change.
+	version := h.view.TopicsVersion()
 	mirrored := false
 	for i := range parts {
 		_, mirrored = h.mirrorTopic(parts[i].topic, parts[i].id)
@@ -127,8 +130,8 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		switch {
 		case !mirrored && !ours:
 			if creates {
-				st.passedVersion = version
-				st.hasPassed = true
+				st.forwardedVersion = version
+				st.hasForwarded = true
 			}
 			return sessionPlan{forward: true}
 		case creates:
@@ -143,11 +146,11 @@ func (h *Handlers) planSession(st *ConnState, q *protocol.FetchRequest) sessionP
 		// A session at the broker would return hidden batches again and again. So a session with a mirror partition must be kept by the
 		// proxy. The error makes the client open a new session (M3).
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
-	case fs == nil && !st.hasPassed:
+	case fs == nil && !st.hasForwarded:
 		// This connection has never forwarded a request that opens a session at the broker. So the id may belong to a proxy session that
 		// ended with an earlier connection, and the client must open a new session.
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
-	case fs == nil && st.passedVersion != version:
+	case fs == nil && st.forwardedVersion != version:
 		// The mirror topics have changed since the broker opened its session, which may now hold a mirror partition.
 		return sessionPlan{code: kerr.FetchSessionIDNotFound.Code}
 	case fs == nil:
@@ -265,7 +268,8 @@ func (p *fetchPart) check(e logEnds, start int64) (epoch.FetchAnswer, epoch.Entr
 		shown = math.MaxInt32
 	}
 	if isNativeEpoch(p.log.Log, last) {
-		last = -1 // The broker checks this epoch, either in the Fetch itself or in the request of checkNativeEpoch.
+		// The broker checks an epoch that began with or after the failover, either in the Fetch itself or for checkNativeEpoch.
+		last = -1
 	}
 	return p.log.Log.CheckFetch(epoch.FetchCheck{
 		Offset: p.offset, CurrentLeaderEpoch: -1, LastFetchedEpoch: last, LeaderEpoch: shown,
@@ -273,21 +277,21 @@ func (p *fetchPart) check(e logEnds, start int64) (epoch.FetchAnswer, epoch.Entr
 	})
 }
 
-// resume continues the read where the connection's last response ended, using the broker's offset that the cursor has cached. If the cursor
-// has no usable entry for the client's offset, resume looks the offset up.
+// resume continues the read at the broker's offset that the connection has cached from its last response. If no usable offset is cached for
+// the client's position, resume looks the offset up.
 func (f *fetch) resume(p *fetchPart, done func()) {
 	c := f.x.State().cursor(p.partKey, p.log)
 	if m, ok := c.find(p.offset); ok && f.mayResumeAt(p, c, m.p) {
 		p.p = m.p
-		p.chain = m.chain
+		p.prevEnd = m.prevEnd
 		done()
 		return
 	}
 	f.lookUpInBudget(p, f.seek, done)
 }
 
-// mayResumeAt reports whether the read may begin at the broker's offset that the cursor has cached for the client's offset. A cached offset
-// can be unsafe if it lies after hidden batches that an earlier read has skipped.
+// mayResumeAt reports whether the read may begin at the broker's offset at, which the connection has cached for the client's offset. A
+// cached offset can be unsafe if an earlier read skipped hidden batches to reach it.
 func (f *fetch) mayResumeAt(p *fetchPart, c *cursor, at int64) bool {
 	switch {
 	case f.rounds > 0:
@@ -319,7 +323,7 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 			done()
 			return
 		}
-		r.startFor(p.log, p.offset, func(start int64, code int16) {
+		r.startOrLowerBound(p.log, p.offset, func(start int64, code int16) {
 			switch {
 			case code != 0:
 				p.refuse(code)
@@ -329,7 +333,7 @@ func (f *fetch) seek(p *fetchPart, done func()) {
 			case nativeSpan(p.log.Log) != nil:
 				f.locate(p, r, -1, done) // The broker knows the end, and checks the offset against it.
 			case p.offset <= max(endBelow(p.log, r.end).position, p.log.Log.Open().VStart):
-				f.locate(p, r, -1, done) // The log is known to reach the offset, so its tail need not be read.
+				f.locate(p, r, -1, done) // The log is known to reach the offset, so the log's end need not be read.
 			default:
 				r.findEnds(p.log, r.end, func(e logEnds, code int16) {
 					switch {
@@ -356,7 +360,7 @@ func (f *fetch) readersNeedingLookup() (readers []*logReader) {
 		}
 		log := f.h.partition(p.partKey, p.id)
 		known := false
-		if c := f.x.State().cursors[p.partKey]; c != nil && log != nil && c.spans == spansOf(log) {
+		if c := f.x.State().cursors[p.partKey]; c != nil && log != nil && c.spans == spanVersionOf(log) {
 			_, known = c.find(p.offset)
 		}
 		if log != nil && (!known || log.Prepared()) {
@@ -366,12 +370,12 @@ func (f *fetch) readersNeedingLookup() (readers []*logReader) {
 	return readers
 }
 
-// locate sets the broker's offset to read from, and caches it in the cursor. seen is the client-visible end offset if the caller has read
-// it, and otherwise -1.
+// locate sets the broker's offset to read from, and caches it for the connection. seen is the client-visible end offset if the caller has
+// read it, and otherwise -1.
 func (f *fetch) locate(p *fetchPart, r *logReader, seen int64, done func()) {
 	found := func(at int64, code int16) {
 		p.p = at
-		p.chain = -1
+		p.prevEnd = -1
 		if code != 0 {
 			p.p = 0
 			p.refuse(code)
@@ -412,7 +416,7 @@ func (f *fetch) rereadBounds(p *fetchPart, r *logReader, done func()) {
 		}
 		return code != 0
 	}
-	r.bounded = false
+	r.hasBounds = false
 	r.checkNative(p.log, true, func(code int16) {
 		if refuse(code) {
 			return
@@ -421,7 +425,7 @@ func (f *fetch) rereadBounds(p *fetchPart, r *logReader, done func()) {
 			if refuse(code) {
 				return
 			}
-			r.startAt(p.log, p.offset, func(start int64, code int16) {
+			r.startForOffset(p.log, p.offset, func(start int64, code int16) {
 				if refuse(code) {
 					return
 				}
@@ -435,8 +439,8 @@ func (f *fetch) rereadBounds(p *fetchPart, r *logReader, done func()) {
 	})
 }
 
-// checkNativeEpoch checks the client's last fetched epoch with the broker if the epoch belongs to records written since the failover.
-// Unless that check fails, it goes on with checkAndLocate.
+// checkNativeEpoch has the broker check the client's last fetched epoch, if that epoch belongs to records written since the failover. If
+// the check passes or isn't needed, checkNativeEpoch calls checkAndLocate.
 func (f *fetch) checkNativeEpoch(p *fetchPart, r *logReader, e logEnds, start int64, done func()) {
 	if nativeSpan(p.log.Log) != nil && !p.refusalChecked {
 		// An offset above the high watermark may still be in range. The broker decides that.

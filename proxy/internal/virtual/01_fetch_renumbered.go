@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// fitToBudget drops the selected batches that don't fit into the response. The size of a batch whose records the mirror has renumbered is
-// known only after a worker goroutine has restored its source form. The worker gets copies of the batches, because the response's buffer
-// may be released before the worker finishes.
+// fitToBudget drops the selected batches that don't fit into the response. The mirror stores some batches re-encoded, with their records
+// renumbered. The size of such a batch is known only after a worker goroutine has restored its source form. The worker gets copies of the
+// batches, because the response's buffer may be released before the worker finishes.
 func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 	room := f.budgetFor(p)
 	slow := false
@@ -21,7 +21,7 @@ func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 		}
 	}
 	if !slow {
-		_ = p.takeBatches(nil, out, room) // takeBatches can fail only for renumbered batches, and there are none.
+		_ = p.takeBatches(nil, out, room) // takeBatches can fail only when it restores a re-encoded batch, and there is none.
 		done()
 		return
 	}
@@ -29,7 +29,7 @@ func (f *fetch) fitToBudget(p *fetchPart, out *batchSelection, done func()) {
 	f.h.work.offload(f.x, func() { err = p.takeBatches(protocol.NewRecoder(protocol.DefaultMaxOut), out, room) }, func() {
 		if err != nil { // the client gets only the batches before the one that failed
 			f.x.Log().Error("a renumbered batch can't be put back", "topic", p.partKey.Topic, "partition", p.partKey.Partition, "err", err)
-			out.chain = -1
+			out.prevEnd = -1
 			out.blocked = true
 		}
 		done()
@@ -58,8 +58,8 @@ func (p *fetchPart) takeBatches(r *protocol.Recoder, out *batchSelection, room b
 	return nil
 }
 
-// restore replaces the copy of a renumbered batch with its source form, as far as that fits into the budget. It reports whether everything
-// from the client's offset onwards did fit.
+// restore converts a batch whose records the mirror has renumbered back to its source form, as far as the result fits into the budget. It
+// reports whether all records from the client's offset onwards did fit.
 func (p *fetchPart) restore(r *protocol.Recoder, s *selectedBatch, room *byteBudget) (whole bool, _ error) {
 	stored := s.recoded
 	s.recoded = nil
@@ -91,8 +91,8 @@ func (p *fetchPart) restore(r *protocol.Recoder, s *selectedBatch, room *byteBud
 }
 
 // extendEmptied returns b unchanged, unless b is the last visible batch and the log cleaner has removed all its records. Such a batch has
-// lost its true end offset, which the ledger still gives as the log's end. extendEmptied then returns an empty batch that reaches that end,
-// so that consumers can reach it too.
+// lost its true end offset, but the ledger still has that offset as the log's end. extendEmptied then returns an empty batch that extends
+// to the log's end, so that consumers can reach that end.
 func (p *fetchPart) extendEmptied(b protocol.Batch, at epoch.Placed) protocol.Batch {
 	if b.NumRecords() > 0 {
 		return b

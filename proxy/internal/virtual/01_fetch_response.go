@@ -75,8 +75,8 @@ func (p *fetchPart) fail(code int16) {
 	p.outcome = outRespond
 }
 
-// failAndRetry requests another round for the partition. If the proxy responds to the client before that round, the partition gets a
-// retriable error.
+// failAndRetry marks the partition for another Fetch to the broker. If the proxy responds to the client before that Fetch, the partition
+// gets a retriable error.
 func (p *fetchPart) failAndRetry() {
 	p.fail(retryLater)
 	p.outcome = outRetry
@@ -86,7 +86,7 @@ func (p *fetchPart) failAndRetry() {
 func (f *fetch) processPart(p *fetchPart, done func()) {
 	now := f.h.partition(p.partKey, p.id)
 	raw := p.response
-	p.brokerError = isClientError(raw.ErrorCode)
+	p.brokerError = passesToClient(raw.ErrorCode)
 	switch {
 	case p.brokerError:
 		f.passError(p, raw, now)
@@ -127,8 +127,8 @@ func (f *fetch) passError(p *fetchPart, raw protocol.FetchPartition, now *ledger
 	// If skipEpochCheck is set, the broker didn't get the client's leader epoch, and so can't have refused it.
 	epochRefused := raw.ErrorCode == kerr.UnknownLeaderEpoch.Code && !p.skipEpochCheck
 	if epochRefused && p.epochInLedger(now) {
-		// Metadata shows the newest epoch of the mirrored records, even if that translates to a higher epoch than the broker has. So the
-		// client's epoch is right, and the error would stall the client. The proxy fetches again without the epoch.
+		// Metadata shows clients the newest epoch of the mirrored records, even if the broker has not reached the corresponding epoch. So
+		// the client's epoch is right, and the broker's error would stall the client. The proxy fetches again without the epoch.
 		p.skipEpochCheck = true
 		p.failAndRetry()
 		return
@@ -158,7 +158,7 @@ func (p *fetchPart) invalidatedBy(now *ledger.Partition) bool {
 	}
 
 	truncated := now.Log.Bump != p.log.Log.Bump
-	respanned := spansOf(now) != spansOf(p.log)
+	spansChanged := spanVersionOf(now) != spanVersionOf(p.log)
 	p.log = now
 	switch {
 	case truncated && p.currentEpoch >= 0:
@@ -168,9 +168,9 @@ func (p *fetchPart) invalidatedBy(now *ledger.Partition) bool {
 		// A client that sends no leader epoch can't be fenced.
 		p.fail(retryLater)
 		return true
-	case respanned:
-		// The broker's offset was looked up before the log's spans changed. The client's offset may now map to another place, even inside a
-		// batch.
+	case spansChanged:
+		// The mapping between the client's offsets and the broker's has changed since the look-up. The client's offset may now map to
+		// another place, even inside a batch.
 		p.failAndRetry()
 		return true
 	}
@@ -191,7 +191,7 @@ func (f *fetch) outOfRange(p *fetchPart, done func()) {
 		return
 	}
 	p.refusalChecked = true
-	f.reader(p.partKey).bounded = false
+	f.reader(p.partKey).hasBounds = false
 	f.lookUpInBudget(p, f.recheckPosition, func() {
 		p.failAndRetry()
 		if p.decided() {
@@ -209,7 +209,7 @@ func (f *fetch) outOfRange(p *fetchPart, done func()) {
 type selectedBatch struct {
 	visibleBatch
 	from, to int    // the byte range in the response's records
-	chain    int64  // the client-visible offset at which the previous batch ends, or -1 if unknown
+	prevEnd  int64  // the client-visible offset at which the previous batch ends, or -1 if unknown
 	recoded  []byte // what the client gets, for a batch that had to be re-encoded
 }
 
@@ -218,7 +218,7 @@ type selectedBatch struct {
 type batchSelection struct {
 	batches []selectedBatch
 	next    int64 // the broker's offset at which the next read begins
-	chain   int64 // the client-visible offset at which the batch before next ends, or -1 if unknown
+	prevEnd int64 // the client-visible offset at which the batch before next ends, or -1 if unknown
 	// blocked is set if the next batch may not be returned to the client yet.
 	blocked  bool
 	full     bool // the next batch doesn't fit into the response
@@ -227,20 +227,21 @@ type batchSelection struct {
 	hiddenPE int32 // the broker's newest leader epoch among the hidden batches written since the failover, or -1
 }
 
-// selectBatches selects the batches that the client may see. The selected batches are visible, lie in one span of the log, follow each
-// other without a gap, and begin with the batch that holds the requested offset.
+// selectBatches selects the batches that the client may get, beginning with the batch that holds the requested offset. The selected batches
+// are visible, and follow each other without a gap. They all lie in one range of the log (span), which was either mirrored or written by
+// clients.
 func (p *fetchPart) selectBatches(records []byte) batchSelection {
 	l := p.log.Log
 	w := l.Walk(p.offset, false)
-	if p.chain >= 0 {
-		w = l.Walk(p.chain, true)
+	if p.prevEnd >= 0 {
+		w = l.Walk(p.prevEnd, true)
 	}
 	w.Lenient(confirmedEnd(p.log))
 	if p.inJump { // The client's offset is a broker's offset, so it can't be compared with the source offsets in the batch headers.
 		w = l.Walk(0, false).Lenient(maxOffset)
 	}
 
-	out := batchSelection{next: p.p, chain: p.chain, hiddenPE: -1}
+	out := batchSelection{next: p.p, prevEnd: p.prevEnd, hiddenPE: -1}
 	rest := records
 	for len(rest) > 0 {
 		b, after, err := protocol.NextBatch(rest)
@@ -256,10 +257,10 @@ func (p *fetchPart) selectBatches(records []byte) batchSelection {
 		if e.PEnd() <= p.p {
 			continue // The batch lies before the requested offset.
 		}
-		if behind := skipHiddenTail(l, e.P); behind > e.P {
-			// The batch is hidden: it lies before the log's first span, or after the last visible batch of a closed span.
+		if next := skipHiddenTail(l, e.P); next > e.P {
+			// The batch is hidden. It lies before the log's first visible range (span), or between two visible ranges.
 			out.hidden++
-			out.next = behind
+			out.next = next
 			continue
 		}
 
@@ -292,10 +293,11 @@ func (p *fetchPart) selectBatches(records []byte) batchSelection {
 		}
 		if n := len(out.batches); n > 0 {
 			if n == 1 && out.batches[0].at.VEnd <= p.offset && at.V <= p.offset {
-				out.batches = out.batches[:0] // the renumbered first batch ends below the requested offset
+				// The first batch, whose records the mirror has renumbered, turns out to end below the requested offset.
+				out.batches = out.batches[:0]
 			} else if at.Span != out.batches[0].at.Span {
-				// A response holds batches of one span only. Otherwise an aborted transaction in one span would make the client drop
-				// records of another span (M10).
+				// A response holds batches of only one range of the log (span). Otherwise an aborted transaction in one range would make
+				// the client drop records of another range (M10).
 				return out
 			}
 		}
@@ -303,11 +305,11 @@ func (p *fetchPart) selectBatches(records []byte) batchSelection {
 		if at.Span == len(l.Spans)-1 && !e.Stamped {
 			out.pe = max(out.pe, e.PEpoch)
 		}
-		out.batches = append(out.batches, selectedBatch{visibleBatch: visibleBatch{b, e, at}, from: from, to: from + len(b), chain: out.chain})
+		out.batches = append(out.batches, selectedBatch{visibleBatch: visibleBatch{b, e, at}, from: from, to: from + len(b), prevEnd: out.prevEnd})
 		out.next = e.PEnd()
-		out.chain = e.ChainEnd()
+		out.prevEnd = e.ChainEnd()
 		if !e.Stamped || p.inJump {
-			out.chain = at.VEnd
+			out.prevEnd = at.VEnd
 		}
 	}
 	return out
@@ -355,14 +357,15 @@ func (f *fetch) buildResponse(p *fetchPart, raw protocol.FetchPartition, done fu
 	})
 }
 
-// checkNewLeader checks that the leader with the broker's epoch pe has lost no records from before the failover (H4, F5). All connections
-// share the result, so each new leader epoch costs one look-up.
+// checkNewLeader checks that a new leader has lost no records from before the failover (H4, F5). pe is that leader's epoch at the broker.
+// All connections share the result, so each new leader epoch costs one request.
 func (f *fetch) checkNewLeader(p *fetchPart, pe int32, done func(code int16)) {
 	s := nativeSpan(p.log.Log)
 	c := f.h.indexes.get(p.partKey, p.log)
 	switch {
 	case s == nil || pe <= s.PEpoch:
-		done(0) // None of the batches was written by a client after a leader change that followed the failover.
+		// The partition has not failed over, or none of the batches was written under a later leader than the one at the failover.
+		done(0)
 		return
 	case pe <= c.markLeaderChecked(0):
 		done(0) // This leader, or a later one, has been checked already.
@@ -385,7 +388,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 	for i := range out.batches {
 		s := &out.batches[i]
 		if s.at.VEnd <= p.offset {
-			continue // a renumbered batch turned out to end below the requested offset
+			continue // A batch whose records the mirror has renumbered turned out to end below the requested offset.
 		}
 		end = s.at.VEnd
 		if s.recoded != nil {
@@ -411,7 +414,7 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 		to = -1
 	}
 
-	// The consumer gets no batch, and not because a batch was blocked or didn't fit.
+	// noBatches means that there is no batch for the consumer at all, not even one that is blocked or doesn't fit.
 	noBatches := len(pieces) == 0 && !out.blocked && !out.full
 	switch {
 	case len(pieces) == 0 && to >= 0:
@@ -427,21 +430,21 @@ func (f *fetch) finish(p *fetchPart, raw protocol.FetchPartition, out batchSelec
 		if !p.inJump {
 			f.h.indexes.get(p.partKey, p.log).add(out.batches[0].at.V, out.batches[0].at.P)
 		}
-		c.advance(readPosition{p.offset, p.p, p.chain})
-		c.advance(readPosition{end, out.next, out.chain})
+		c.advance(readPosition{p.offset, p.p, p.prevEnd})
+		c.advance(readPosition{end, out.next, out.prevEnd})
 		c.seen = max(c.seen, end)
 	case out.blocked:
 		// The next batch may not be returned yet, so the consumer waits before that batch.
 		p.outcome = outBlocked
-		c.advance(readPosition{p.offset, out.next, out.chain})
-		if out.chain < 0 { // The broker's offset came from a look-up, and the next try must repeat the look-up.
+		c.advance(readPosition{p.offset, out.next, out.prevEnd})
+		if out.prevEnd < 0 { // The broker's offset came from a look-up, and the next try must repeat the look-up.
 			c.dropPositions()
 			f.h.indexes.get(p.partKey, p.log).forget()
 		}
 	case out.next > p.p:
 		// None of the broker's batches is for the consumer, so the read continues after them.
 		p.outcome = f.afterHiddenBatches(p, c, out.next)
-		c.advance(readPosition{p.offset, out.next, out.chain})
+		c.advance(readPosition{p.offset, out.next, out.prevEnd})
 	case c.readUncommitted && f.q.IsolationLevel != 0 && !p.readUncommitted:
 		// An open transaction blocks the consumer, and the partition has not yet been read with read_uncommitted (H16).
 		p.outcome = outRetry
@@ -471,7 +474,9 @@ func (p *fetchPart) setWatermarks(raw protocol.FetchPartition, out batchSelectio
 		hw = max(hw, known.v) // The broker's high watermark can't simply be shifted, because it also counts hidden batches (H14).
 	}
 	if raw.HighWatermark >= open.PStart && p.log.Record.Shadow == nil {
-		hw = max(hw, open.VStart) // The newest span may begin after a hole, and have no checkpoint in the ledger yet.
+		// The log's newest range may begin after a hole, before the ledger has any progress for that range. The end is at least the range's
+		// start.
+		hw = max(hw, open.VStart)
 	}
 	_, ofSource := sourceEnd(p.log, raw.HighWatermark, hw)
 	hw = max(hw, ofSource)
@@ -490,10 +495,10 @@ func (p *fetchPart) setWatermarks(raw protocol.FetchPartition, out batchSelectio
 
 	if len(out.batches) > 0 {
 		if s := l.Spans[out.batches[0].at.Span]; s.Kind == epoch.Native {
-			// Only the aborted transactions of the batches' own span are listed. No transaction is open where a span begins or ends (H9),
-			// so another span's transaction also has its marker in that other span. If such a transaction were listed, the client would
-			// drop the same producer's records in this span (M10). The exception is a span that continues the previous span, and so
-			// inherits its transactions.
+			// A span is a range of the log that was mirrored, or written by clients. Only the aborted transactions of the batches' own span
+			// are listed. No transaction is open where a span begins or ends (H9), so the abort marker of another span's transaction is not
+			// in this span. If such a transaction were listed, the client would drop the same producer's records in this span (M10). The
+			// exception is a span that directly continues the previous span, and so inherits its transactions.
 			limit := maxOffset
 			if i := out.batches[0].at.Span; i+1 < len(l.Spans) {
 				limit = l.Spans[i+1].PStart

@@ -150,7 +150,7 @@ func (fs *fetchSession) trackResponse(a partSummary) bool {
 	sp.hw = a.hw
 	sp.logStart = a.logStart
 	if a.failed {
-		sp.hw = -1 // After an error, the next response must include the partition in any case.
+		sp.hw = -1 // After an error, the next response must include the partition even if nothing has changed.
 	}
 	return must
 }

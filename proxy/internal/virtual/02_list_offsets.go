@@ -34,7 +34,7 @@ type offsetLookup struct {
 	key       partkey.Key
 	timestamp int64
 	current   int32
-	isolation int8 // the client's level for a STOPPED partition, otherwise read_uncommitted
+	isolation int8 // the client's isolation level for a STOPPED partition, otherwise read_uncommitted
 	log       *ledger.Partition
 	before    mirrorProgress // the mirror's progress when the request arrived
 	raw       kmsg.ListOffsetsResponseTopicPartition
@@ -188,7 +188,7 @@ func (f *listOffsets) translate(l *offsetLookup, next func()) {
 		next()
 		return
 	}
-	if spansOf(p) != spansOf(l.log) {
+	if spanVersionOf(p) != spanVersionOf(l.log) {
 		// The partition has failed over or failed back since the request was sent to the broker.
 		l.fail(retryLater)
 		next()
@@ -284,9 +284,9 @@ func (f *listOffsets) earliest(l *offsetLookup, r *logReader, physical int64, ne
 	})
 }
 
-// untrimmedStart returns the log start v as clients see it. ok is true only if the client requested the log start, and the ledger alone
-// determines that offset and its epoch. physical is the broker's log start. This saves reading the log, which matters because some clients
-// send a separate request for each partition's start.
+// untrimmedStart returns the log start v as clients see it, without reading the log. physical is the broker's log start. ok is true only if
+// the client requested the log start, and the ledger alone determines that offset and its epoch. Saving the read matters, because some
+// clients send a separate request for each partition's start.
 func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, ok bool) {
 	if l.timestamp != protocol.TimestampEarliest {
 		return 0, false
@@ -296,7 +296,7 @@ func (f *listOffsets) untrimmedStart(l *offsetLookup, physical int64) (v int64, 
 	s := nativeSpan(l.log.Log)
 	v, known := f.h.startKnown(l.key, l.log, physical)
 	if !known || physical > first.PStart {
-		// The start can only be found by reading the log, or the broker has deleted batches at or after the start of the first span.
+		// The log must be read to find the start, for example because the broker has deleted the first visible batches.
 		return v, false
 	}
 	// s is nil unless the partition has failed over. Clients have written the records from s.VStart on, and the epochs of those records
@@ -344,7 +344,7 @@ func (f *listOffsets) byTime(l *offsetLookup, r *logReader, p, ts int64, next fu
 	f.atTime(l, r, p, ts, false, next)
 }
 
-// atTime is one step of byTime. If indexed is set, p came from the time index.
+// atTime is one step of byTime's search, from the broker's offset p. indexed is set if p came from the partition's time index.
 func (f *listOffsets) atTime(l *offsetLookup, r *logReader, p, ts int64, indexed bool, next func()) {
 	l.withBounds(r, next, func() {
 		r.firstVisible(l.log, p, r.end, func(h visibleBatch, ok bool, code int16) {
@@ -381,8 +381,8 @@ func (f *listOffsets) atTime(l *offsetLookup, r *logReader, p, ts int64, indexed
 			case indexed:
 				f.atTime(l, r, h.at.PEnd, ts, true, next)
 			default:
-				// The broker has found a hidden record, and the next visible batch is too old. The time index is used because every look-up
-				// would otherwise scan the log from this offset (M8).
+				// The broker has found a hidden record, and the next visible batch is older than ts. The search goes on in the time index,
+				// because every look-up would otherwise scan the log from this offset (M8).
 				f.extendTimeIndex(l, r, p, func(x *timeIndex, code int16) {
 					if code != 0 {
 						l.fail(code)
@@ -492,8 +492,8 @@ func (f *listOffsets) reply() {
 	replyKmsg(f.x, f.resp)
 }
 
-// withBounds makes sure that r has the log's start and end, and calls the function then. If the bounds can't be read, withBounds fails the
-// look-up and calls next instead.
+// withBounds makes sure that r has the log's start and end, and afterwards calls the parameter then. If the bounds can't be read,
+// withBounds fails the look-up and calls next instead.
 func (l *offsetLookup) withBounds(r *logReader, next, then func()) {
 	r.bounds(func(code int16) {
 		if code != 0 {

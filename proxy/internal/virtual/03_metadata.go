@@ -1,8 +1,8 @@
 package virtual
 
 // shownEpoch returns the leader epoch that clients see for the broker's epoch pe. The result is never below the newest epoch of the
-// partition's records, because a consumer refreshes its metadata for ever if its committed epoch is above the epoch in the metadata. For a
-// Fetch, the proxy translates the epoch back, so that the broker can fence the client by the broker's own epoch.
+// partition's records. Otherwise a consumer that has committed that epoch would refresh its metadata for ever. For a Fetch, the proxy
+// translates the epoch back, so that the broker can fence the client.
 func (h *Handlers) shownEpoch(topic string, id [16]byte, partition, pe int32) int32 {
 	if topic != "" && id != [16]byte{} {
 		h.rememberUnknownID(topic, id)

@@ -38,7 +38,7 @@ func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline
 			// It is known which numbering the groups store, and no detach has changed the numbering since the request was sent.
 			g.convert(x, false, func() { replyKmsg(x, r) })
 		case h.now().Before(deadline):
-			x.After(rereadPoll, func() { h.fetchOffsets(x, q, deadline) })
+			x.After(ledgerSyncPoll, func() { h.fetchOffsets(x, q, deadline) })
 		default:
 			for _, o := range g.all {
 				o.refuse(groupRetryLater)
@@ -48,11 +48,13 @@ func (h *Handlers) fetchOffsets(x Exchange, q *kmsg.OffsetFetchRequest, deadline
 	})
 }
 
-// keepsState reports whether a committed offset goes to an application that may compare it with offsets from before the detach. For
-// example, Kafka Streams restores a table from its source topic up to the group's offset, and would read too far with the brokers' offset.
+// mayCompareOffsets reports whether the client's application may compare a committed offset with offsets from before the detach, and so
+// needs the old numbering. For example, Kafka Streams restores a table from its source topic up to the group's offset, and would read too
+// far with the brokers' offset.
+//
 // Such an application commits metadata and requests stable offsets, while tools that measure lag don't request stable offsets (H26).
-// Metadata in an unknown format may be relative to the old offset, so keepsState then returns true for every client.
-func keepsState(q *kmsg.OffsetFetchRequest, metadata *string) bool {
+// Metadata in an unknown format may be relative to the old offset, so the result is then true for every client.
+func mayCompareOffsets(q *kmsg.OffsetFetchRequest, metadata *string) bool {
 	if metadata == nil || *metadata == "" {
 		return false
 	}
@@ -86,7 +88,7 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 					offset:         &p.Offset,
 					epoch:          &p.LeaderEpoch,
 					refuse:         refuse,
-					needsOldOffset: keepsState(q, p.Metadata),
+					needsOldOffset: mayCompareOffsets(q, p.Metadata),
 				})
 			}
 		}
@@ -107,7 +109,7 @@ func (h *Handlers) fetchedOffsets(q *kmsg.OffsetFetchRequest, r *kmsg.OffsetFetc
 					offset:         &p.Offset,
 					epoch:          &p.LeaderEpoch,
 					refuse:         refuse,
-					needsOldOffset: keepsState(q, p.Metadata),
+					needsOldOffset: mayCompareOffsets(q, p.Metadata),
 				})
 			}
 		}

@@ -22,8 +22,8 @@ type partDeletion struct {
 
 	physical int64 // the broker's offset up to which to delete
 	start    int64 // the log start that clients saw before the deletion
-	// storeStart is set if the new log start v must be stored in the ledger. That is so if the first remaining record is not at v, or if an
-	// earlier stored start would override v.
+	// storeStart is set if the new log start v must be stored in the ledger, because clients would otherwise see another start. That
+	// happens if the first remaining record is not at v, or if an earlier stored start would override v.
 	storeStart bool
 }
 
@@ -31,8 +31,8 @@ type partDeletion struct {
 // the broker, or refuse partitions.
 //
 // A partition that is being mirrored is refused, because the source determines its log start (M7). The broker still gets that partition
-// with offset 0, so that it authorises the client and deletes nothing. For a STOPPED partition, the broker gets its own offset of the
-// requested record, or of the next visible record. Ordinary topics stay in the request unchanged. If the new log start can't be derived
+// with offset 0, and so authorises the client but deletes nothing. For a STOPPED partition, the offset is translated to the broker's offset
+// of the same record, or of the next visible record. Ordinary topics stay in the request unchanged. If the new log start can't be derived
 // from the remaining records, it is first stored in the ledger.
 type deleteRecords struct {
 	h            *Handlers
@@ -171,17 +171,17 @@ func (f *deleteRecords) firstAt(d *partDeletion, r *logReader, at, end int64, cb
 func (f *deleteRecords) authorise() {
 	probe := *f.q
 	probe.Topics = nil
-	var asked []*partDeletion
+	var toStore []*partDeletion
 	for _, d := range f.parts {
 		if d.storeStart {
-			asked = append(asked, d)
+			toStore = append(toStore, d)
 			probe.Topics = append(probe.Topics, kmsg.DeleteRecordsRequestTopic{
 				Topic: d.key.Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: d.key.Partition}},
 			})
 		}
 	}
 	poster, ok := f.x.(Poster)
-	if len(asked) == 0 || !ok {
+	if len(toStore) == 0 || !ok {
 		f.send()
 		return
 	}
@@ -192,14 +192,14 @@ func (f *deleteRecords) authorise() {
 				allowed[partkey.Of(t.Topic, p.Partition)] = p.ErrorCode
 			}
 		}
-		waiting := len(asked)
+		waiting := len(toStore)
 		finish := func() {
 			waiting--
 			if waiting == 0 {
 				f.send()
 			}
 		}
-		for _, d := range asked {
+		for _, d := range toStore {
 			d.code, ok = allowed[d.key]
 			if !ok {
 				d.code = retryLater
@@ -230,7 +230,7 @@ func (f *deleteRecords) send() {
 		now := f.h.partition(d.key, [16]byte{})
 		switch {
 		case d.code != 0:
-		case now == nil || spansOf(now) != spansOf(d.log):
+		case now == nil || spanVersionOf(now) != spanVersionOf(d.log):
 			d.code = retryLater
 		case !f.h.writable(now):
 			d.code = f.h.readOnlyError(now)
@@ -241,19 +241,19 @@ func (f *deleteRecords) send() {
 		}
 	}
 	sendRequest(f.x, f.q, func(r *kmsg.DeleteRecordsResponse) {
-		asked := make(map[partkey.Key][]*partDeletion, len(f.parts)) // a client may name a partition twice
+		byKey := make(map[partkey.Key][]*partDeletion, len(f.parts)) // a client may name a partition twice
 		for _, d := range f.parts {
-			asked[d.key] = append(asked[d.key], d)
+			byKey[d.key] = append(byKey[d.key], d)
 		}
 		for i := range r.Topics {
 			t := &r.Topics[i]
 			for j := range t.Partitions {
 				a := &t.Partitions[j]
 				k := partkey.Of(t.Topic, a.Partition)
-				if ds := asked[k]; len(ds) > 0 {
+				if ds := byKey[k]; len(ds) > 0 {
 					ds[0].translateResult(a)
 					if len(ds) > 1 {
-						asked[k] = ds[1:]
+						byKey[k] = ds[1:]
 					}
 				}
 			}

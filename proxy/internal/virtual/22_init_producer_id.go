@@ -17,7 +17,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 	case err != nil:
 		badRequest(x, err)
 	case q.TransactionalID == nil:
-		h.markProducerID(x, q)
+		h.tagProducerID(x, q)
 	case q.ProducerID >= 0 && h.moves.ClientsMovedWithin(producers.Retention):
 		h.initMoved(x, q, func(r *kmsg.InitProducerIDResponse) { ReplyWithUnusedID(x, q, r) })
 	default:
@@ -25,7 +25,7 @@ func (h *Handlers) handleInitProducerID(x Exchange, version int16, body []byte) 
 	}
 }
 
-func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
+func (h *Handlers) tagProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 	meta := kmsg.NewPtrMetadataRequest()
 	meta.Version = 4 // Every broker that supports InitProducerId is new enough for this version.
 	meta.Topics = []kmsg.MetadataRequestTopic{}
@@ -48,9 +48,9 @@ func (h *Handlers) markProducerID(x Exchange, q *kmsg.InitProducerIDRequest) {
 // initMoved requests a new producer id to replace the id in q, which the source may have issued.
 //
 // A coordinator that doesn't know the transactional id issues a new producer id. A coordinator that knows the transactional id under
-// another producer id responds "fenced". That error is right if a newer producer has started on this cluster. But it is wrong if the
-// coordinator only remembers this same producer from before it moved away. In that case, the last transaction on this cluster began before
-// the producer wrote to the source, and initMoved requests a fresh id.
+// another producer id responds "fenced". That error is right if a newer producer has started on this cluster. But the coordinator may only
+// remember this same producer, from before it moved away. initMoved detects this case, in which the last transaction on this cluster began
+// before the producer wrote to the source. It then requests a fresh id.
 func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 	d := &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{*q.TransactionalID}}
 	if _, _, describes := x.UpstreamVersion(d.Key()); !describes {
@@ -71,7 +71,7 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		ProducerID:      q.ProducerID,
 		Epoch:           q.ProducerEpoch,
 	})
-	take := func() {
+	requestID := func() {
 		sendRequest(x, q, func(r *kmsg.InitProducerIDResponse) {
 			if r.ErrorCode != kerr.ProducerFenced.Code && r.ErrorCode != kerr.InvalidProducerEpoch.Code {
 				done(r)
@@ -92,14 +92,15 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 		})
 	}
 	if !history.Fenced {
-		take()
+		requestID()
 		return
 	}
-	// A newer producer with this transactional id has written to the source (W32). The request is refused unless this cluster's coordinator
-	// knows the transactional id, in which case the coordinator may have issued the producer's id and epoch itself.
+	// A newer producer with this transactional id has written to the source (W32). If this cluster's coordinator doesn't know the
+	// transactional id, the request is refused. Otherwise the coordinator decides, because it may have issued the producer's id and epoch
+	// itself.
 	sendRequest(x, d, func(a *kmsg.DescribeTransactionsResponse) {
 		if len(a.TransactionStates) != 1 || a.TransactionStates[0].ErrorCode != kerr.TransactionalIDNotFound.Code {
-			take()
+			requestID()
 			return
 		}
 		done(&kmsg.InitProducerIDResponse{Version: q.Version, ErrorCode: kerr.InvalidProducerEpoch.Code, ProducerID: -1, ProducerEpoch: -1})
@@ -109,10 +110,10 @@ func (h *Handlers) initMoved(x Exchange, q *kmsg.InitProducerIDRequest, done fun
 // maxEpochSteps bounds the round trips of ReplyWithUnusedID. librdkafka raises its epoch only after an error.
 const maxEpochSteps = 8
 
-// ReplyWithUnusedID responds to a moved producer's request q with r. If the producer may already have used r's id and epoch on the other
-// cluster, ReplyWithUnusedID first obtains a higher epoch (W5). The reason is that librdkafka restarts a partition's sequence numbers only
-// if the id or epoch differs from the last one it used for that partition (rd_kafka_toppar_producer_serve). Otherwise the broker refuses
-// its batch, which is fatal.
+// ReplyWithUnusedID sends the response r to a producer that has moved from the other cluster. If the producer may already have used r's id
+// and epoch on that cluster, ReplyWithUnusedID first obtains a higher epoch (W5). With an unchanged id and epoch, librdkafka would not
+// restart a partition's sequence numbers (rd_kafka_toppar_producer_serve). The broker would then refuse the batch, which is fatal to the
+// producer.
 func ReplyWithUnusedID(x Exchange, q *kmsg.InitProducerIDRequest, r *kmsg.InitProducerIDResponse) {
 	// Both clusters count producer ids from 0, so this cluster may issue the id that the producer had on the other cluster. The producer
 	// may have used every epoch up to its current one. Each further InitProducerId raises the epoch on this cluster by one.

@@ -19,20 +19,21 @@ type epochLookup struct {
 	current   int32
 	requested int32
 	log       *ledger.Partition
-	// the epoch began with or after the failover, so the result is the broker's, translated
+	// native is set if the requested epoch began with or after the failover. The client then gets the broker's result, translated.
 	native bool
 	raw    *kmsg.OffsetForLeaderEpochResponseTopicPartition // the broker's result, or nil if it returned none
 	code   int16
 	epoch  int32
 	end    int64
 
-	// anchor is the range written since the failover. It is set if the request to the broker also checks that no record below that range
-	// was lost. This saves a round trip, which matters because librdkafka sends a separate request for each partition after a switch.
-	anchor *epoch.Span
-	ended  bool // see [Handlers.justEnded]
-	ending bool // see [Handlers.aboutToEnd]
-	check  nativeCheck
-	reader *logReader
+	// checkedSpan is the range of the log that clients have written since the failover. It is set only if the request to the broker also
+	// checks that no record below that range was lost. This saves a round trip, which matters because librdkafka sends a separate request
+	// for each partition after a switch.
+	checkedSpan *epoch.Span
+	ended       bool // a recent failover has ended the requested epoch (see [Handlers.justEnded])
+	ending      bool // a planned switch is about to end the requested epoch (see [Handlers.aboutToEnd])
+	check       nativeCheck
+	reader      *logReader
 }
 
 // epochLookups holds the state of one client's OffsetForLeaderEpoch request that includes a mirror topic. The results come from the leader
@@ -53,21 +54,22 @@ func (h *Handlers) handleOffsetForLeaderEpoch(x Exchange, version int16, body []
 		badRequest(x, err)
 		return
 	}
-	h.awaitComplete(x, q, 0)
+	h.awaitLastCheckpoint(x, q, 0)
 }
 
-// completeWait bounds the wait for this instance to read the rest of the ledger, after it has read that a switch is decided.
-const completeWait = time.Second
+// lastCheckpointWait limits how long a request waits, after a switch is decided, for this instance to read from the ledger where the copy
+// ends.
+const lastCheckpointWait = time.Second
 
-// awaitComplete delays the look-ups until this instance has read the ledger entries that [Handlers.aboutToEnd] needs, or until completeWait
-// has passed.
-func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest, waited time.Duration) {
+// awaitLastCheckpoint delays an OffsetForLeaderEpoch request during a switch, until this instance has read from the ledger where each
+// partition's copy ends. [Handlers.aboutToEnd] needs those ends. The delay is at most lastCheckpointWait.
+func (h *Handlers) awaitLastCheckpoint(x Exchange, q *kmsg.OffsetForLeaderEpochRequest, waited time.Duration) {
 	for _, t := range q.Topics {
-		for _, asked := range t.Partitions {
-			p := h.partition(partkey.Of(t.Topic, asked.Partition), [16]byte{})
-			if waited < completeWait && h.awaitsLastCheckpoint(p) {
+		for _, part := range t.Partitions {
+			p := h.partition(partkey.Of(t.Topic, part.Partition), [16]byte{})
+			if waited < lastCheckpointWait && h.awaitsLastCheckpoint(p) {
 				// A response now could be UNKNOWN_LEADER_EPOCH, and franz-go would wait seconds before its retry.
-				x.After(rereadPoll, func() { h.awaitComplete(x, q, waited+rereadPoll) })
+				x.After(ledgerSyncPoll, func() { h.awaitLastCheckpoint(x, q, waited+ledgerSyncPoll) })
 				return
 			}
 		}
@@ -75,15 +77,14 @@ func (h *Handlers) awaitComplete(x Exchange, q *kmsg.OffsetForLeaderEpochRequest
 	h.lookUpEpochs(x, q)
 }
 
-// awaitsLastCheckpoint reports whether a switch has irrevocably moved a partition's clients to this cluster, but this instance has not yet
-// read the checkpoint, the ledger entry that says where the copy ends. p may be nil.
+// awaitsLastCheckpoint reports whether a switch has irrevocably moved a partition's clients to this cluster, while this instance doesn't
+// know yet where the copy ends. The ledger entry with that end is called the checkpoint. p may be nil.
 func (h *Handlers) awaitsLastCheckpoint(p *ledger.Partition) bool {
 	if !p.Prepared() || p.Record.State != epoch.StateMirroring {
 		return false // No switch is about to fail the partition over, or it is no longer being mirrored.
 	}
-	// Due means that the switch is decided, and only the partition's failover is left to do. Complete means that this instance has also
-	// read the last checkpoint, which lies in another ledger partition. If the source is lost, the copy's end is known only after the
-	// failover (W35).
+	// The switch's decision and the entry with the copy's end lie in different ledger partitions, so this instance may have read only the
+	// decision. If the source is lost, the copy's end is known only after the failover (W35).
 	return h.clientsOf(p).RoleOf(p).FailoverDue() && !h.switches.CopyComplete(p)
 }
 
@@ -110,7 +111,7 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 					p.LeaderEpoch = l.requested - l.log.Log.Open().Bump
 				} else if s := nativeSpan(l.log.Log); s != nil && s.PStart > 0 && l.requested < l.log.Log.Chain.Newest() {
 					p.LeaderEpoch = s.PEpoch
-					l.anchor = s
+					l.checkedSpan = s
 				} else {
 					l.ending = h.aboutToEnd(l)
 					if l.ending {
@@ -137,8 +138,8 @@ func (h *Handlers) lookUpEpochs(x Exchange, q *kmsg.OffsetForLeaderEpochRequest)
 const validationPeriod = time.Minute
 
 // justEnded reports whether a client requests the leader epoch that a recent failover has ended. The result then comes from the ledger
-// alone, which saves two requests for each partition. Ignoring the log start is safe: it could raise the epoch's end only if records from
-// after the failover were already deleted, and none of those records has the requested epoch (F12).
+// alone, which saves two requests for each partition. The log start can safely be ignored (F12). It would raise the epoch's end only if
+// records from after the failover were already deleted, and none of those records has the requested epoch.
 func (h *Handlers) justEnded(l *epochLookup) bool {
 	found, end := l.log.Log.EndOffsetFor(l.requested, epoch.MaxVirtualOffset)
 	native := nativeSpan(l.log.Log)
@@ -159,8 +160,8 @@ func (h *Handlers) aboutToEnd(l *epochLookup) bool {
 		// The handlers were created without support for switches.
 		return false
 	}
-	// The failover will end the newest mirrored epoch, and all later epochs below the epoch that Metadata shows now. Complete means that
-	// the switch is decided and the copy's end is known, so the response can't change any more.
+	// The failover will end the newest mirrored epoch, and all later epochs below the epoch that Metadata shows now. Once the switch is
+	// decided and the copy's end is known (CopyComplete), the response can't change any more.
 	endedByFailover := l.requested >= max(log.Chain.Newest(), 0) && l.requested < log.Shown(log.Open().PEpoch)
 	return endedByFailover && h.switches.CopyComplete(l.log)
 }
@@ -175,12 +176,12 @@ func (f *epochLookups) prepare(done func()) {
 		}
 		l.check = nativeCheck{key: l.key, log: l.log}
 		l.reader = &logReader{h: f.h, x: f.x, key: l.key, bytesRead: &f.bytesRead}
-		if l.anchor != nil && l.raw.EndOffset >= l.anchor.PStart {
+		if l.checkedSpan != nil && l.raw.EndOffset >= l.checkedSpan.PStart {
 			f.x.State().cursor(l.key, l.log).nativeCheckedAt = f.h.now()
 		} else {
 			checks = append(checks, &l.check)
 		}
-		// If the broker's log ends elsewhere, the ledger's checkpoint is not the final one.
+		// If the broker's log doesn't end where the ledger says, the copy's end in the ledger is not final after all.
 		l.ending = l.ending && l.raw.EndOffset == checkpointedEnd(l.log)
 		if !l.native && !l.ended && !l.ending {
 			readers = append(readers, l.reader)
@@ -201,17 +202,17 @@ func checkpointedEnd(p *ledger.Partition) int64 {
 // matchResults assigns the broker's results to the look-ups. A partition that the client listed twice has two results, in the order of the
 // request.
 func (f *epochLookups) matchResults() {
-	asked := make(map[partkey.Key][]*epochLookup, len(f.parts))
+	byKey := make(map[partkey.Key][]*epochLookup, len(f.parts))
 	for _, l := range f.parts {
-		asked[l.key] = append(asked[l.key], l)
+		byKey[l.key] = append(byKey[l.key], l)
 	}
 	for i := range f.resp.Topics {
 		t := &f.resp.Topics[i]
 		for j := range t.Partitions {
 			k := partkey.Of(t.Topic, t.Partitions[j].Partition)
-			if ls := asked[k]; len(ls) > 0 {
+			if ls := byKey[k]; len(ls) > 0 {
 				ls[0].raw = &t.Partitions[j]
-				asked[k] = ls[1:]
+				byKey[k] = ls[1:]
 			}
 		}
 	}
@@ -264,8 +265,8 @@ func (f *epochLookups) resolve(l *epochLookup, next func()) {
 		return
 	}
 
-	above := raw.EndOffset < 0 // The requested epoch, translated for the broker, is above the broker's current epoch.
-	if spansOf(now) != spansOf(l.log) {
+	above := raw.EndOffset < 0 // above is set if the requested epoch, translated for the broker, is above the broker's current epoch.
+	if spanVersionOf(now) != spanVersionOf(l.log) {
 		// The partition has failed over or failed back since the request was sent to the broker.
 		l.code = retryLater
 		next()
@@ -275,8 +276,8 @@ func (f *epochLookups) resolve(l *epochLookup, next func()) {
 	f.lookupBudget.run(&l.code, func(next func()) { f.resolveUnchanged(l, above, next) }, next)
 }
 
-// resolveUnchanged determines the result for a partition whose spans in the ledger have not changed since the request was sent to the
-// broker.
+// resolveUnchanged determines the result for a partition whose offset mapping in the ledger has not changed since the request was sent to
+// the broker.
 func (f *epochLookups) resolveUnchanged(l *epochLookup, above bool, next func()) {
 	r := l.reader
 	now := l.log
@@ -350,12 +351,12 @@ func (f *epochLookups) lookUp(l *epochLookup, r *logReader, done func()) {
 	})
 }
 
-// refreshState replaces l.log with the partition's newest ledger state. It returns false if the log's spans have changed. The refresh is
-// needed because records of a newer epoch may have arrived while the log's end was being read. The old epoch history would count them as
-// part of the previous epoch.
+// refreshState replaces l.log with the partition's newest ledger state. It returns false if the offset mapping has changed. The refresh is
+// needed because records of a newer epoch may have arrived while the log's end was being read. The old epoch history would count those
+// records as part of the previous epoch.
 func (f *epochLookups) refreshState(l *epochLookup) (ok bool) {
 	now := f.h.partition(l.key, [16]byte{})
-	if now == nil || spansOf(now) != spansOf(l.log) {
+	if now == nil || spanVersionOf(now) != spanVersionOf(l.log) {
 		return false
 	}
 	l.log = now
@@ -372,7 +373,7 @@ func (f *epochLookups) recheck(l *epochLookup, r *logReader, done func()) {
 			done()
 			return
 		}
-		r.bounded = false
+		r.hasBounds = false
 		f.lookUp(l, r, done)
 	})
 }

@@ -26,14 +26,15 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 			replyKmsg(x, r)
 			return
 		}
-		// The coordinator doesn't know the producer. history is what the mirror saw of the transaction on the source. outcome is the
-		// transaction's outcome in the zero-loss journal, if zero_loss protects transactions.
+		// The coordinator doesn't know the producer. history is what the mirror saw of the transaction on the source. outcome is the result
+		// that zero_loss has stored for the transaction, if it protects transactions.
 		history, outcome := h.txnHistory(producers.Txn{
 			TransactionalID: q.TransactionalID, ProducerID: q.ProducerID, Epoch: q.ProducerEpoch, OwnEpoch: version >= endTxnWithID,
 		})
 		_, sink := producers.ParseFlinkID(q.TransactionalID) // sink is set if the transactional id has the form that a Flink sink uses.
 		sinkCommits := q.Commit && sink
-		// The transaction's records are on this cluster, but zero_loss doesn't confirm that the transaction is complete.
+		// onlyMirrored means that the transaction's records are on this cluster, but zero_loss doesn't confirm that the transaction is
+		// complete.
 		onlyMirrored := history.Outcome == producers.Committed && outcome != zeroloss.TxnKept
 		switch {
 		case outcome == zeroloss.TxnJournalUnread:
@@ -64,7 +65,7 @@ func (h *Handlers) handleEndTxn(x Exchange, version int16, body []byte) {
 				"and it is not known whether all of its records are here: look for them before it sends them again",
 				"transactional_id", q.TransactionalID, "producer_id", q.ProducerID, "producer_epoch", q.ProducerEpoch)
 		case version < endTxnWithID:
-			r.ErrorCode = 0 // With these versions, the client sends InitProducerId for its next id itself.
+			r.ErrorCode = 0 // Below EndTxn version 5, the client itself sends InitProducerId to get its next id.
 		case history.Outcome != producers.Committed:
 			AbortWithNewID(x, q, history.TimeoutMillis, func(next *kmsg.InitProducerIDRequest, done func(*kmsg.InitProducerIDResponse)) {
 				h.initMoved(x, next, done)
@@ -82,13 +83,13 @@ const (
 	shortestTxnMillis = 1000
 )
 
-// AbortWithNewID responds to a producer's abort with a new producer id, which it obtains by calling take. If the producer's transaction
-// timeout is unknown, AbortWithNewID requests a long timeout, because a short one would abort the producer's transactions.
+// AbortWithNewID responds to a producer's abort with a new producer id, which it obtains by calling requestID. If the producer's
+// transaction timeout is unknown, AbortWithNewID requests a long timeout, because a short one would abort the producer's transactions.
 func AbortWithNewID(
 	x Exchange,
 	q *kmsg.EndTxnRequest,
 	timeoutMillis int32,
-	take func(*kmsg.InitProducerIDRequest, func(*kmsg.InitProducerIDResponse)),
+	requestID func(*kmsg.InitProducerIDRequest, func(*kmsg.InitProducerIDResponse)),
 ) {
 	if timeoutMillis <= 0 {
 		timeoutMillis = longestTxnMillis
@@ -97,9 +98,9 @@ func AbortWithNewID(
 		Version: 4, TransactionalID: &q.TransactionalID, TransactionTimeoutMillis: timeoutMillis,
 		ProducerID: q.ProducerID, ProducerEpoch: q.ProducerEpoch,
 	}
-	take(next, func(a *kmsg.InitProducerIDResponse) {
+	requestID(next, func(a *kmsg.InitProducerIDResponse) {
 		if a.ErrorCode == kerr.InvalidTransactionTimeout.Code && timeoutMillis > shortestTxnMillis {
-			AbortWithNewID(x, q, timeoutMillis*3/4, take)
+			AbortWithNewID(x, q, timeoutMillis*3/4, requestID)
 			return
 		}
 		r := &kmsg.EndTxnResponse{Version: q.Version, ErrorCode: a.ErrorCode, ProducerID: a.ProducerID, ProducerEpoch: a.ProducerEpoch}

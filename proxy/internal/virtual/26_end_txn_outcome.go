@@ -5,8 +5,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// UseDecider sets where the handlers look up the outcomes of transactions that zero_loss protected on the clients' previous cluster.
-func (h *Handlers) UseDecider(d zeroloss.TxnRecorder) { h.decider.Store(&d) }
+// UseTxnRecorder sets where the handlers look up the outcomes of transactions that zero_loss protected on the clients' previous cluster.
+func (h *Handlers) UseTxnRecorder(d zeroloss.TxnRecorder) { h.txnRecorder.Store(&d) }
 
 // TxnHistory returns what this cluster has of a transaction that began at the source. ok is false while that is not known yet.
 func (h *Handlers) TxnHistory(t producers.Txn) (history producers.TxnHistory, ok bool) {
@@ -17,15 +17,15 @@ func (h *Handlers) TxnHistory(t producers.Txn) (history producers.TxnHistory, ok
 	return history, outcome != zeroloss.TxnJournalUnread
 }
 
-// txnHistory returns the history and the zero-loss outcome of a transaction that began at the source. The zero-loss journal takes
-// precedence over the transaction markers, because the failover also followed the journal.
+// txnHistory returns the history and the outcome of a transaction that began at the source. An outcome that zero_loss has stored takes
+// precedence over the transaction markers, because the failover also used the stored outcome.
 func (h *Handlers) txnHistory(t producers.Txn) (producers.TxnHistory, zeroloss.FailoverOutcome) {
 	if h.failoversPending() {
 		return producers.TxnHistory{}, zeroloss.TxnJournalUnread
 	}
 	history := producers.ReconstructTxn(h.moves.EachFailoverProducers, t)
 	outcome := zeroloss.TxnNotRecorded
-	if d := h.decider.Load(); d != nil {
+	if d := h.txnRecorder.Load(); d != nil {
 		outcome = (*d).FailoverOutcome(t.TransactionalID, zeroloss.Identity{Producer: producers.UndisguiseID(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
 	}
 	switch {

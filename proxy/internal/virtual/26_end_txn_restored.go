@@ -16,21 +16,21 @@ import (
 const (
 	// clockSlack allows for the difference between the clocks of Lockstep and the source's brokers, and for the travel time of a response.
 	clockSlack = time.Second
-	// maxRestoreAge limits how old a checkpoint the proxy may require a Flink job to restore. Failovers don't keep older transactions, so
-	// the commits of an older checkpoint would be refused too.
+	// maxRestoreAge limits the age of the checkpoint from which the proxy may require a Flink job to be restored. A failover doesn't
+	// remember older transactions, so the commits of an older Flink checkpoint would be refused too.
 	maxRestoreAge = producers.IdleRetention / 2
 )
 
-// possibleLoss identifies a failed-over partition that may be missing the records which the source acknowledged after a given time. The
-// time is zero if it is unknown. The proxy uses it to decide whether a restored Flink job could skip input.
+// possibleLoss identifies a failed-over partition that may be missing records, namely those that the source acknowledged after a given
+// time. The time is zero if unknown. The proxy uses a possibleLoss to decide whether a restored Flink job could skip input.
 type possibleLoss struct {
 	key   string
 	since time.Time
 }
 
-// findPossibleLosses looks for failed-over partitions that may be missing records which the source had at the time of a commit. near is the
-// partition furthest behind for which restoring an earlier Flink checkpoint would help. far is any partition that is too far behind for
-// that, so that a refusal would only stop the job for good.
+// findPossibleLosses looks for failed-over partitions that may be missing records which the source had at the time of a commit. For some
+// partitions, restoring an earlier Flink checkpoint would help, and near is the one furthest behind. far is any partition that is too far
+// behind for that, so that refusing the commit would only stop the job for good.
 func findPossibleLosses(view View, commit time.Time) (near, far *possibleLoss) {
 	view.Each(func(p *ledger.Partition) {
 		r := p.Record

@@ -15,10 +15,10 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 		return
 	}
 	refused := map[string]refusal{}
-	rest, trial := *q, *q
+	rest, dryRun := *q, *q
 	rest.Resources = nil
-	trial.Resources = nil
-	trial.ValidateOnly = true
+	dryRun.Resources = nil
+	dryRun.ValidateOnly = true
 	for _, r := range q.Resources {
 		var code int16
 		var message string
@@ -35,7 +35,7 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 			continue
 		}
 		refused[r.ResourceName] = refusal{code, message}
-		trial.Resources = append(trial.Resources, r)
+		dryRun.Resources = append(dryRun.Resources, r)
 		h.countRefused(r.ResourceName, protocol.KeyAlterConfigs)
 	}
 	if len(refused) == 0 {
@@ -57,7 +57,7 @@ func (h *Handlers) handleAlterConfigs(x Exchange, version int16, body []byte) {
 		}
 		replyKmsg(x, resp)
 	}
-	sendRequest(x, &trial, func(r *kmsg.AlterConfigsResponse) {
+	sendRequest(x, &dryRun, func(r *kmsg.AlterConfigsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, a := range r.Resources {
 			no := refused[a.ResourceName]

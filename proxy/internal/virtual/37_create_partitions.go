@@ -14,10 +14,10 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 	}
 	refused := map[string]refusal{}
 	grown := map[string]int32{} // the failed-over topics, with their new numbers of partitions
-	rest, trial := *q, *q
+	rest, dryRun := *q, *q
 	rest.Topics = nil
-	trial.Topics = nil
-	trial.ValidateOnly = true
+	dryRun.Topics = nil
+	dryRun.ValidateOnly = true
 	for _, t := range q.Topics {
 		code, message := h.requireFailedOver(t.Topic, "adding partitions")
 		if code == 0 {
@@ -28,7 +28,7 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 			continue
 		}
 		refused[t.Topic] = refusal{code, message}
-		trial.Topics = append(trial.Topics, t)
+		dryRun.Topics = append(dryRun.Topics, t)
 		h.countRefused(t.Topic, protocol.KeyCreatePartitions)
 	}
 	if len(refused)+len(grown) == 0 {
@@ -66,7 +66,7 @@ func (h *Handlers) handleCreatePartitions(x Exchange, version int16, body []byte
 		allowed()
 		return
 	}
-	sendRequest(x, &trial, func(r *kmsg.CreatePartitionsResponse) {
+	sendRequest(x, &dryRun, func(r *kmsg.CreatePartitionsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, t := range r.Topics {
 			no := refused[t.Topic]

@@ -70,10 +70,10 @@ func mayLowerSize(c *kmsg.IncrementalAlterConfigsRequestResourceConfig, now int6
 func (f *incrementalAlter) checkChanges(now map[string]int64) {
 	h, q := f.h, f.q
 	refused := map[string]refusal{}
-	rest, trial := *q, *q
+	rest, dryRun := *q, *q
 	rest.Resources = nil
-	trial.Resources = nil
-	trial.ValidateOnly = true
+	dryRun.Resources = nil
+	dryRun.ValidateOnly = true
 	for _, r := range q.Resources {
 		var no refusal
 		if r.ResourceType == kmsg.ConfigResourceTypeTopic && h.view.HasTopic(r.ResourceName) {
@@ -95,17 +95,17 @@ func (f *incrementalAlter) checkChanges(now map[string]int64) {
 			continue
 		}
 		refused[r.ResourceName] = no
-		trial.Resources = append(trial.Resources, r)
+		dryRun.Resources = append(dryRun.Resources, r)
 		h.countRefused(r.ResourceName, protocol.KeyIncrementalAlterConfigs)
 	}
 	if len(refused) == 0 {
 		f.x.Forward()
 		return
 	}
-	f.sendAndMerge(&rest, &trial, refused)
+	f.sendAndMerge(&rest, &dryRun, refused)
 }
 
-func (f *incrementalAlter) sendAndMerge(rest, trial *kmsg.IncrementalAlterConfigsRequest, refused map[string]refusal) {
+func (f *incrementalAlter) sendAndMerge(rest, dryRun *kmsg.IncrementalAlterConfigsRequest, refused map[string]refusal) {
 	type place struct {
 		kind kmsg.ConfigResourceType
 		name string
@@ -121,7 +121,7 @@ func (f *incrementalAlter) sendAndMerge(rest, trial *kmsg.IncrementalAlterConfig
 		}
 		replyKmsg(f.x, resp)
 	}
-	sendRequest(f.x, trial, func(r *kmsg.IncrementalAlterConfigsResponse) {
+	sendRequest(f.x, dryRun, func(r *kmsg.IncrementalAlterConfigsResponse) {
 		resp.ThrottleMillis = r.ThrottleMillis
 		for _, a := range r.Resources {
 			no := refused[a.ResourceName]

@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// shareFetch holds the state of one client's ShareFetch request that the proxy rewrites, because the share session has a mirror topic or
-// because zero loss may withhold records. Its methods translate offsets and acknowledgements, and filter the broker's response.
+// shareFetch holds the state of one client's ShareFetch request while the proxy rewrites it. That is needed if the share session has a
+// mirror topic, or if zero_loss may withhold records. Its methods translate offsets and acknowledgements, and filter the broker's response.
 type shareFetch struct {
 	*shareCall
 	q               *kmsg.ShareFetchRequest
@@ -67,12 +67,12 @@ func (f *shareFetch) isMirrorTopic(t kmsg.ShareFetchRequestTopic) bool {
 // update applies the request to the client's session.
 func (f *shareFetch) update() {
 	for _, t := range f.q.Topics {
-		for _, asked := range t.Partitions {
-			p := f.part(t.TopicID, asked.Partition)
+		for _, part := range t.Partitions {
+			p := f.part(t.TopicID, part.Partition)
 			p.wanted = true
-			p.maxBytes = asked.PartitionMaxBytes
+			p.maxBytes = part.PartitionMaxBytes
 			var acks []acknowledgement
-			for _, a := range asked.AcknowledgementBatches {
+			for _, a := range part.AcknowledgementBatches {
 				acks = append(acks, acknowledgement(a))
 			}
 			if len(acks) > 0 {
@@ -107,19 +107,19 @@ func (f *shareFetch) servable(p *sharePart) bool {
 		return !out
 	}
 
-	now := f.h.shareLog(p)
+	now := f.h.shareSnapshot(p)
 	switch {
 	case now == nil:
 		return false // This instance has no fresh, usable ledger entry, so it can't tell which batches are hidden.
 	case len(p.parked) > 0:
-		// The member still has locks on batches for which the ledger doesn't yet show whether they are visible or hidden.
+		// The member still has locks on some batches, and the ledger doesn't yet show whether those batches are visible or hidden.
 		return false
 	case isRebuilding(now) || f.h.rewriting(p.topic):
 		// The mirror or a detach may be writing batches that are hidden only for now. The group must not skip them (M12).
 		return false
 	}
-	// A partition is Provisional in two cases. Its newest records could be removed if a switch in progress is abandoned (W15). Or its
-	// consumers come from a lost source, and must wait until the failover has fixed the log's end (W35).
+	// Consumers must wait during a switch in two cases. The partition's newest records could still be removed if the switch is abandoned
+	// (W15). Or the consumers come from a lost source, and the failover has not yet fixed the log's end (W35).
 	return f.h.switches == nil || !f.h.switches.ReadersMustWait(now)
 }
 
@@ -239,7 +239,8 @@ func (f *shareFetch) deliver() {
 		f.linger()
 		return
 	}
-	// An error is ignored: the locks then expire, and the broker delivers the same records again.
+	// An error in the broker's response to this acknowledgement is ignored. The locks then expire, and the broker delivers the same records
+	// again.
 	own.ShareSessionEpoch = f.s.brokerEpoch(f.epoch%math.MaxInt32 + 1)
 	f.s.extraRequests++
 	sendRequest(f.x, own, func(*kmsg.ShareAcknowledgeResponse) { f.reply() })
@@ -295,7 +296,7 @@ func (f *shareFetch) reply() {
 		if added[p] || f.acks[p] != nil {
 			continue // The partition is already in the response, or the request has acknowledgements for it.
 		}
-		if p.topic != "" && f.h.shareLog(p) == nil {
+		if p.topic != "" && f.h.shareSnapshot(p) == nil {
 			// This mirror partition was not fetched, because this instance has no fresh, usable ledger entry for it. Without the retriable
 			// error, the client would assume that the partition is idle.
 			add(p, p.emptyResponse(retryLater))
@@ -314,7 +315,7 @@ func (p *sharePart) emptyResponse(code int16) kmsg.ShareFetchResponseTopicPartit
 	return a
 }
 
-// rejectSharedMirrors returns ErrTopicsMoved if a forwarded ShareFetch response contains a mirror topic, as rejectMirrors does for a Fetch.
+// rejectSharedMirrors returns ErrBecameMirrorTopic if a forwarded ShareFetch response contains a mirror topic, as rejectMirrors does for a Fetch.
 func (h *Handlers) rejectSharedMirrors(version int16, body []byte) error {
 	r := kmsg.NewPtrShareFetchResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {
@@ -322,7 +323,7 @@ func (h *Handlers) rejectSharedMirrors(version int16, body []byte) error {
 	}
 	for _, t := range r.Topics {
 		if _, ok := h.mirrorTopic("", t.TopicID); ok {
-			return ErrTopicsMoved
+			return ErrBecameMirrorTopic
 		}
 	}
 	return nil

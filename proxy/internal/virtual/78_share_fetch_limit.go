@@ -17,7 +17,7 @@ import (
 type surplusRecords struct {
 	records []byte
 	ranges  []acquiredRange
-	spans   spanVersion // the log's spans when the records were found to be visible
+	spans   spanVersion // the version of the log's offset mapping when the records were found to be visible
 }
 
 func (s *shareSession) hasSurplus() bool {
@@ -59,7 +59,7 @@ func (f *shareFetch) fitToBudget() {
 	for _, g := range f.acquired {
 		if a := g.response; g.recoded() && len(a.Records) > 0 {
 			// These records have their own buffer, so they can be kept after the exchange ends.
-			g.part.surplus = &surplusRecords{a.Records, a.AcquiredRecords, spansOf(g.log)}
+			g.part.surplus = &surplusRecords{a.Records, a.AcquiredRecords, spanVersionOf(g.log)}
 			a.Records = nil
 			a.AcquiredRecords = nil
 		}
@@ -98,12 +98,12 @@ func (f *shareFetch) releaseSurplus(p *sharePart) []acknowledgement {
 		return nil
 	}
 
-	switch now := f.h.shareLog(p); {
+	switch now := f.h.shareSnapshot(p); {
 	case !p.wanted:
 		// The member has taken the partition out of its session.
-	case now == nil || spansOf(now) != s.spans:
-		// This instance has no fresh ledger entry, or the entry's spans, which define what is hidden, have changed. So the records may have
-		// been truncated since the broker returned them.
+	case now == nil || spanVersionOf(now) != s.spans:
+		// This instance has no fresh ledger entry, or the log's offset mapping has changed. So the records may have been truncated since
+		// the broker returned them.
 	case f.servable(p):
 		return nil // The member will get the surplus with its next requests.
 	}

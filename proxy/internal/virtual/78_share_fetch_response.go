@@ -15,9 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Each offset that the broker has acquired for a member is delivered, acknowledged as a gap, or parked. A Fetch can skip a batch and read
-// it again later, but an acknowledgement is final. So the proxy acknowledges only a batch that can never become visible. In any doubt it
-// parks the batch: the member keeps the lock, and gets no records of that partition until the ledger shows whether the batch is visible.
+// The proxy does one of three things with each offset that the broker has locked for a share group member: deliver it, acknowledge it as a
+// gap, or keep it locked (park it). An acknowledgement is final, so the proxy acknowledges only a batch that can never become visible. In
+// any doubt it parks the batch. The member then gets no records of that partition until the ledger shows whether the batch is visible.
 // Releasing the batch instead would use up one of its few deliveries with each request.
 
 // acquiredRange is a range of offsets in a ShareFetch response that the broker has locked for a share group member, with its delivery
@@ -86,8 +86,8 @@ const (
 // visibilityOf decides whether a batch is visible. current says that p includes every ledger write from before the broker returned the
 // batch.
 //
-// Unlike a Fetch, visibilityOf need not check for a missing earlier batch. A batch after a gap still has the source's records. A group that
-// gets it early skips nothing, because the group also gets the batches that the mirror writes again.
+// Unlike a Fetch, visibilityOf need not check whether an earlier batch is missing. A batch after such a gap still has the source's records.
+// A share group that gets the batch early skips nothing, because it also gets the missing batches when the mirror writes them again.
 func visibilityOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Placed, batchVisibility) {
 	if p == nil {
 		return epoch.Placed{}, batchUndecided
@@ -99,7 +99,7 @@ func visibilityOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Place
 	switch {
 	case verdict == epoch.Invalid:
 	case e.P < open.PStart && e.PEpoch > open.PEpoch:
-		// The destination has lost the end of its log, and the ledger's spans will change (H4).
+		// The destination has lost the end of its log, so the offset mapping in the ledger will change (H4).
 	case verdict == epoch.Live && skipHiddenTail(l, e.P) == e.P:
 		if !e.Stamped || placed.Epoch <= l.Chain.Newest() {
 			return placed, batchVisible
@@ -110,15 +110,17 @@ func visibilityOf(p *ledger.Partition, e epoch.Batch, current bool) (epoch.Place
 	case e.PEnd() <= confirmedEnd(p):
 		return placed, batchHidden
 	case verdict == epoch.DeadGeneration && e.Gen == l.LastGen:
-		// The mirror has reserved this batch's generation number, and stores the span for it only after it has written the batches (H31).
-	case current: // With an older copy of the ledger, the batch could belong to a span that this instance has not read yet.
+		// The batch may still become visible. The mirror has begun a new range of the log, and stores that range in the ledger only after
+		// it has written the batches (H31).
+	case current:
+		// With an older copy of the ledger, the batch could belong to a new range of the log that this instance doesn't know yet.
 		return placed, batchHidden
 	}
 	return placed, batchUndecided
 }
 
-// decode restores the source form of renumbered batches on a worker goroutine. The worker gets copies of the batches, because the
-// response's buffer may be released before the worker finishes.
+// decode restores, on a worker goroutine, the source form of the batches whose records the mirror has renumbered. The worker gets copies of
+// the batches, because the response's buffer may be released before the worker finishes.
 func (f *shareFetch) decode(done func()) {
 	var jobs []*shareBatch
 	for _, g := range f.acquired {
@@ -157,8 +159,8 @@ func (f *shareFetch) decode(done func()) {
 func (f *shareFetch) loadLedgerState(done func()) {
 	load := func() (open bool) {
 		for _, g := range f.acquired {
-			g.current = f.h.readSince(f.respondedAt) // This call must come first, so that the state taken next is at least as new.
-			g.log = f.h.shareLog(g.part)
+			g.current = f.h.readSince(f.respondedAt) // This call must come first, so that g.log on the next line is at least as new.
+			g.log = f.h.shareSnapshot(g.part)
 			open = open || slices.ContainsFunc(g.batches, func(b shareBatch) bool {
 				_, visibility := visibilityOf(g.log, b.head, g.current)
 				return visibility == batchUndecided
@@ -176,8 +178,8 @@ func (f *shareFetch) loadLedgerState(done func()) {
 	})
 }
 
-// checkNewLeaders checks that no records from before the failover were lost, for each partition that has returned records from a later
-// leader (H4).
+// checkNewLeaders checks that no records from before the failover were lost (H4). It checks only the partitions whose batches were written
+// under a later leader than the one at the failover.
 func (f *shareFetch) checkNewLeaders(done func()) {
 	var checks []*nativeCheck
 	for _, g := range f.acquired {
@@ -341,17 +343,17 @@ func logOf(p *ledger.Partition) *epoch.Log {
 	return p.Log
 }
 
-// parkedFor is how long a visible batch stays parked while the ledger doesn't change. It equals the default duration of a share group's
-// record lock.
+// parkedFor is how long the proxy keeps an undelivered, visible batch locked for a member while the ledger doesn't change. It equals the
+// default duration of a share group's record lock.
 const parkedFor = 30 * time.Second
 
-// unpark returns the acknowledgements for a partition's parked offsets, once each of them is known to be visible or hidden. Visible records
-// are released, so that the broker delivers them again.
+// unpark returns the acknowledgements for the offsets that the proxy has kept locked without delivering them. It returns nil until each of
+// those offsets is known to be visible or hidden. Visible records are released, so that the broker delivers them again.
 func (f *shareFetch) unpark(p *sharePart) (acks []acknowledgement) {
 	for _, k := range p.parked {
 		what := ackGap
-		read := f.h.readSince(k.at) // This call must come first, so that the state taken next is at least as new.
-		now := f.h.shareLog(p)
+		read := f.h.readSince(k.at) // This call must come first, so that the ledger state on the next line is at least as new.
+		now := f.h.shareSnapshot(p)
 		switch _, visibility := visibilityOf(now, k.head, read); {
 		case visibility == batchUndecided, visibility == batchVisible && now.Log == k.under && f.h.now().Sub(k.at) < parkedFor:
 			return nil

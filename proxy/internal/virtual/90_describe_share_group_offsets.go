@@ -78,7 +78,7 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 		return
 	}
 
-	key := shareStart{k, spansOf(p), physical}
+	key := shareStart{k, spanVersionOf(p), physical}
 	open := p.Log.Open()
 	v, known := d.h.shareStarts.get(key)
 	switch {
@@ -116,10 +116,10 @@ func (d *shareDescription) add(group, topic string, a *describedStart) {
 }
 
 // shareLag corrects the broker's lag for a share group. Between the group's start and the log's end, some offsets exist only at the broker,
-// and others only for clients. As for other groups, the result omits the offsets that a detach has skipped (H26).
+// and others only for clients. As for consumer groups, the result omits the offsets that a detach has skipped (H26).
 //
 // The broker has already subtracted the hidden records that were acknowledged, and doesn't report their number. So the result may be too
-// low for a while. But this error never makes the result 0, because a mirror treats a group without lag as finished.
+// low for a while. It is kept above 0 in that case, because a mirror treats a group without lag as finished.
 func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
 	l := p.Log
 	open := l.Open()
@@ -140,8 +140,8 @@ func shareLag(p *ledger.Partition, lag, physical, virtual int64) int64 {
 	return max(lag+physical-virtual-lead, 1)
 }
 
-// shareStart is the cache key for translating a share group's start offset. It consists of the partition, the version of the partition's
-// offset mapping, and the broker's offset, which lies before the log's newest span.
+// shareStart is the key of the cache that translates share groups' start offsets. It consists of a partition, the version of that
+// partition's offset mapping, and a start offset at the broker. Only offsets before the log's newest range are cached.
 type shareStart struct {
 	partition partkey.Key
 	spans     spanVersion

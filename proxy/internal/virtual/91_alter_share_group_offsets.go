@@ -52,9 +52,9 @@ type shareOffsetChange struct {
 
 // splitDenied removes the topics that the client may not read from the request, and collects the offsets to translate.
 func (a *shareOffsetChange) splitDenied(denied map[string]int16) {
-	asked := a.q.Topics
+	requested := a.q.Topics
 	a.q.Topics = nil
-	for _, t := range asked {
+	for _, t := range requested {
 		if code, ok := denied[t.Topic]; ok {
 			rt := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: t.Topic}
 			for _, p := range t.Partitions {
@@ -106,8 +106,8 @@ func (o *groupOffset) clampStart(ctx context.Context, t Translator, k partkey.Ke
 	if err != nil {
 		return 0, err
 	}
-	// The broker's log has neither the source's last markers nor the records that retention has removed. The end in the ledger's checkpoint
-	// counts both.
+	// The broker's log has neither the source's last markers nor the records that retention has removed. The source's end offset in the
+	// ledger counts both.
 	if _, end := sourceEnd(o.startIn, at, reached); max(reached, end) < o.given {
 		return 0, errNotCopied
 	}

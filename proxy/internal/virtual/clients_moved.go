@@ -34,7 +34,7 @@ func (h *Handlers) EditRequest(hdr protocol.RequestHeader, fromHandler bool, bod
 	edit := moved.Errors(h.moves, h.members, hdr, body[0])
 	switch {
 	case !fromHandler && (hdr.Key == protocol.KeyProduce || hdr.Key == protocol.KeyFetch):
-		return edit // These requests are forwarded only if they include no mirror topic.
+		return edit // A forwarded Produce or Fetch has no mirror topic, so its topic ids need no change.
 	case fromHandler && hdr.Key == protocol.KeyMetadata:
 		return edit // No client sees the response.
 	}
@@ -49,8 +49,9 @@ func (h *Handlers) topicByAlias(id [16]byte) (string, bool) {
 	return h.moves.TopicByAlias(id)
 }
 
-// topicIDs translates between the topic ids that clients use and the ids that this cluster's brokers use. It implements moved.IDs. If a new
-// topic's id is not in the ledger yet, topicIDs uses the id from the brokers' metadata.
+// topicIDs translates between the topic ids that clients use and the ids that this cluster's brokers use. Clients that have moved keep
+// using the source's id for a mirror topic. If a new topic's id is not in the ledger yet, topicIDs uses the id from the brokers' metadata.
+// It implements moved.IDs.
 type topicIDs struct{ h *Handlers }
 
 func (t topicIDs) Own(id [16]byte) [16]byte {

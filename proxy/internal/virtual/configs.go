@@ -27,8 +27,8 @@ var guardedConfigs = map[string]bool{
 const maxMessageBytes = "max.message.bytes"
 
 // hiddenFollowsVisible reports whether compaction could keep a hidden record of a topic and drop a visible record with the same key (H1,
-// M17). That is possible if hidden records follow the visible records of an earlier span of the log. A partition that has always been
-// compacted is safe, because the mirror has written the visible records again after any hidden ones.
+// M17). That is possible if hidden records follow older records that clients still see. A partition that has always been compacted is safe,
+// because the mirror has written the visible records again after any hidden ones.
 func (h *Handlers) hiddenFollowsVisible(topic string) bool {
 	for _, p := range h.partitionsOf(topic) {
 		if p.Log == nil || p.Err != nil {
@@ -36,8 +36,8 @@ func (h *Handlers) hiddenFollowsVisible(topic string) bool {
 		}
 		for i := 0; p.Record.Plain && i+1 < len(p.Log.Spans); i++ {
 			next := &p.Log.Spans[i+1]
-			// If only one record precedes the next span, such as the filler that a failover writes, no visible record lies before the
-			// hidden one.
+			// A single hidden record at the log's beginning, such as the filler that a failover writes, has no visible record before it and
+			// is harmless.
 			if next.VStart > p.Log.Start && next.PStart > 1 && p.Log.DeadAfter(i) {
 				return true
 			}

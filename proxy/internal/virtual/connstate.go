@@ -12,10 +12,11 @@ import (
 type ConnState struct {
 	retries  pendingRetries
 	sessions map[int32]*fetchSession
-	// passedVersion is the ledger's TopicsVersion when the proxy last forwarded a Fetch that opened a session at the broker. hasPassed is
-	// set if there was such a Fetch. A broker's session may continue only while the set of mirror topics stays the same (M3).
-	passedVersion uint64
-	hasPassed     bool
+	// forwardedVersion is the version of the set of mirror topics when the proxy last forwarded a Fetch that opened a session at the
+	// broker. hasForwarded is set if there was such a Fetch. A broker's session may continue only while the set of mirror topics stays the
+	// same (M3).
+	forwardedVersion uint64
+	hasForwarded     bool
 
 	cursors    map[partkey.Key]*cursor
 	waitBudget waitBudget
@@ -43,7 +44,9 @@ type cursor struct {
 	// nativeCheckedAt is when the broker last confirmed that it has lost no records from before the failover (native.go).
 	nativeCheckedAt time.Time
 	bump            int32 // what the proxy added to the partition's leader epochs when the cursor was last used
-	hiddenPE        int32 // the broker's newest leader epoch among the skipped hidden batches written since the failover, or -1
+	// hiddenPE is the broker's newest leader epoch among the hidden batches that this connection has skipped, or -1. Only batches written
+	// since the failover count.
+	hiddenPE int32
 	// resumeAt is the broker's offset at which a request reached its read limit among hidden batches. The next request may begin at this
 	// offset, although an offset that skips hidden batches is normally valid for one request only.
 	resumeAt int64
@@ -63,41 +66,42 @@ const aboveEndRecheck = time.Second
 
 // readPosition maps an offset that a client fetches (v) to the broker's offset from which to read it (p).
 //
-// The field chain is the client-visible offset at which the previous batch ends, and serves to detect a missing batch. After a look-up,
-// chain is -1, and the first batch only has to reach down to v.
+// The field prevEnd is the client-visible offset at which the previous batch ends, and serves to detect a missing batch. After a look-up,
+// prevEnd is -1, and the first batch only has to reach down to v.
 type readPosition struct {
-	v, p, chain int64
+	v, p, prevEnd int64
 }
 
 // spanVersion is a comparable version of a partition's mapping between the offsets that clients see and the broker's offsets. A cached
 // offset is valid only while the version stays the same.
 //
-// The version changes with each new span (range of the log), because the destination may have lost the end of its log, and an offset may
-// then map to a lower broker offset. The version includes the id of the log's history (lineage), which distinguishes a recreated topic from
-// the old one.
+// The version changes whenever a new range of the log (span) begins. The destination may then have lost the end of its log, so that an
+// offset maps to a lower broker offset. The version also includes the id of the log's history (lineage), which distinguishes a recreated
+// topic from the old one.
 type spanVersion struct {
 	lineage  string
 	n        int
 	vs, ps   int64
 	gen      int16
 	pe       int32
-	occupied bool
+	hasSpans bool
 }
 
-func spansOf(p *ledger.Partition) spanVersion {
-	set := spanVersion{}
+func spanVersionOf(p *ledger.Partition) spanVersion {
+	version := spanVersion{}
 	if p.Record != nil {
-		set.lineage = p.Record.Lineage
+		version.lineage = p.Record.Lineage
 	}
 	l := p.Log
 	if len(l.Spans) == 0 {
-		return set
+		return version
 	}
 	s := l.Spans[len(l.Spans)-1]
-	return spanVersion{lineage: set.lineage, n: len(l.Spans), vs: s.VStart, ps: s.PStart, gen: s.Gen, pe: s.PEpoch, occupied: true}
+	return spanVersion{lineage: version.lineage, n: len(l.Spans), vs: s.VStart, ps: s.PStart, gen: s.Gen, pe: s.PEpoch, hasSpans: true}
 }
 
-// cursor returns the partition's cursor. It creates the cursor if there is none, and resets it if the log's spans have changed.
+// cursor returns the connection's read position in a partition. It creates the cursor if there is none, and resets it if the log's offset
+// mapping has changed.
 func (s *ConnState) cursor(k partkey.Key, p *ledger.Partition) *cursor {
 	c := s.cursors[k]
 	if c == nil {
@@ -111,9 +115,9 @@ func (s *ConnState) cursor(k partkey.Key, p *ledger.Partition) *cursor {
 		c.reset()
 		s.cursors[k] = c
 	}
-	if set := spansOf(p); c.spans != set {
+	if version := spanVersionOf(p); c.spans != version {
 		c.reset()
-		c.spans = set
+		c.spans = version
 	}
 	c.bump = p.Log.Bump
 	return c

@@ -46,8 +46,9 @@ func (h *Handlers) detachStep(topic string) ledger.DetachStep {
 // rewriting reports whether a detach is rewriting the topic's log, so that writes must wait.
 func (h *Handlers) rewriting(topic string) bool { return h.detachStep(topic) == ledger.Rewriting }
 
-// partition returns a mirror partition's ledger state for a request that involves offsets. It returns nil if snapshot returns nil, if a
-// detach has closed the topic, or if a switch may still remove the partition's newest records (W15).
+// partition returns a mirror partition's ledger state for a request that involves offsets. It returns nil if [Handlers.snapshot] finds no
+// usable state, or if a detach has closed the topic. It also returns nil while a switch may still remove the partition's newest records
+// (W15).
 func (h *Handlers) partition(k partkey.Key, id [16]byte) *ledger.Partition {
 	if h.detachStep(k.Topic) != "" {
 		return nil

@@ -17,13 +17,12 @@ import (
 )
 
 // A topic that is detached with same_offsets has some clients at the proxy and others directly at the brokers, even within one group. The
-// detach makes the offsets that the proxy shows jump forward to the brokers' own. From the end of this jump (the level) onwards, both kinds
-// of client see the same offsets. Groups store what a direct member needs: the brokers' offset, and no leader epoch, because the proxy's
-// epochs differ from the brokers'. So the proxy drops the epoch of each offset that it commits or fetches, and translates the offsets below
-// the level.
+// detach makes the offsets that the proxy shows jump forward to the brokers' own. After this jump, both kinds of client see the same
+// offsets. Groups store what a direct member needs: the brokers' offset, and no leader epoch, because the proxy's epochs differ from the
+// brokers'. So the proxy drops the epoch of each offset that it commits or fetches, and translates the offsets from before the jump.
 //
-// A lag that is computed from an offset before the jump would include the whole jump. But the proxy's records don't use the offsets within
-// the jump, so the proxy treats these as the brokers' offsets. A group whose stored offset lies within the jump gets that offset unchanged.
+// A lag that is computed from an offset before the jump would include the whole jump. But no record had a skipped offset at the proxy, so
+// the proxy can treat the skipped offsets as the brokers' own. A group whose stored offset lies within the jump gets that offset unchanged.
 // A consumer that fetches such an offset gets the older records at the brokers' offsets (H26).
 
 // Translator converts a group's offsets between the numbering that clients see and the brokers' numbering. It is used for share groups, and
@@ -47,8 +46,8 @@ func (h *Handlers) anyDetaching() bool {
 	return h.detach != nil && (h.detach.AnyDetached() || h.detach.AnyFilled())
 }
 
-// writesAwaitDetach reports whether writes to a partition must wait until every instance has read at which offset a detach switches to the
-// brokers' offsets.
+// writesAwaitDetach reports whether writes to a partition must wait for a detach. They wait until every instance has read from which offset
+// on clients see the brokers' own offsets.
 func (h *Handlers) writesAwaitDetach(p *ledger.Partition) bool {
 	d := h.detachment(p.Topic)
 	return d.PauseWrites && d.PausesClients(h.now())
@@ -71,14 +70,16 @@ type groupOffset struct {
 	offset       *int64
 	epoch        *int32
 	refuse       func(code int16)
-	// the client needs the offset as it was before the detach, even if the stored offset lies in the range that the detach skipped
+	// needsOldOffset is set if the client needs the offset in the numbering from before the detach. The offset is then translated even if
+	// it lies among the offsets that the detach skipped.
 	needsOldOffset bool
 	// startIn is the partition's ledger state if the offset is a share group's new start, which must lie within the log.
 	startIn *ledger.Partition
 	log     *epoch.Log
-	// move is the detach's ledger note for the group. It may show that the stored offset has not been converted yet.
-	move          *ledger.Note
-	given, result int64
+	// translationNote is the ledger entry in which the detach lists the group's old and new offsets. It may show that the stored offset has
+	// not been converted yet.
+	translationNote *ledger.Note
+	given, result   int64
 }
 
 // groupOffsets collects the offsets of mirror partitions in one offset commit or OffsetFetch response, so that the proxy can convert them
@@ -124,7 +125,7 @@ func (g *groupOffsets) convert(x Exchange, toBrokers bool, done func()) {
 		o.log = p.Log
 		o.given = *o.offset
 		if !toBrokers {
-			o.move = ledger.GroupTranslationNote.Find(g.h.detach, g.h.detach.GroupTranslationID(o.topic, o.group))
+			o.translationNote = ledger.GroupTranslationNote.Find(g.h.detach, g.h.detach.GroupTranslationID(o.topic, o.group))
 		}
 		due = append(due, o)
 		topics[o.topic] = true
@@ -183,8 +184,8 @@ func (h *Handlers) translate(x Exchange, due []*groupOffset, toBrokers bool, don
 }
 
 func (o *groupOffset) translate(ctx context.Context, t Translator, toBrokers bool) (int64, error) {
-	if o.move != nil { // The detach command ended before it had committed the converted offsets.
-		m, err := ledger.GroupTranslationNote.Read(o.move)
+	if o.translationNote != nil { // The detach command ended before it had committed the converted offsets.
+		m, err := ledger.GroupTranslationNote.Read(o.translationNote)
 		if err != nil {
 			return 0, err
 		}
@@ -234,11 +235,11 @@ func (f *fetch) trackStraggler(p *fetchPart) {
 		return
 	}
 	c := f.x.State().cursor(p.partKey, p.log)
-	level := p.offset >= same
-	if level && c.pastJump {
+	pastJump := p.offset >= same
+	if pastJump && c.pastJump {
 		return
 	}
-	c.pastJump = level
+	c.pastJump = pastJump
 	who := clientnote.Straggler{Topic: p.log.Topic, Partition: p.partKey.Partition, Client: clientnote.Name(f.x.Header().ClientID)}
 	s := &f.h.stragglers
 	s.mu.Lock()
@@ -247,7 +248,7 @@ func (f *fetch) trackStraggler(p *fetchPart) {
 		s.seen = map[clientnote.Straggler]time.Time{}
 	}
 	delete(s.seen, who)
-	if !level && len(s.seen) < clientnote.MaxListed {
+	if !pastJump && len(s.seen) < clientnote.MaxListed {
 		s.seen[who] = f.h.now()
 	}
 }

@@ -50,7 +50,7 @@ type Exchange interface {
 	After(d time.Duration, cb func()) (cancel func())
 	// OnEnd calls f once when the exchange has ended in whatever way.
 	OnEnd(f func())
-	// State is what handlers keep per client connection.
+	// State returns the state that the handlers keep for this client connection.
 	State() *ConnState
 	// BrokerID returns the id of the broker that this connection's listener represents, or -1 for the bootstrap listener.
 	BrokerID() int32
@@ -60,9 +60,9 @@ type Exchange interface {
 // ErrExchangeOver is the error that Send callbacks get if the connection closes before the response arrives.
 var ErrExchangeOver = errors.New("connection closed before the broker answered")
 
-// ErrTopicsMoved means that a response has the broker's untranslated offsets for a topic that became a mirror topic after the request was
-// sent.
-var ErrTopicsMoved = errors.New("a topic of this answer became a mirror topic while the request was under way")
+// ErrBecameMirrorTopic means that a topic became a mirror topic after a request was forwarded. The response then has the broker's
+// untranslated offsets for that topic.
+var ErrBecameMirrorTopic = errors.New("a topic of this answer became a mirror topic while the request was under way")
 
 // Poster is an optional interface of an Exchange that lets another goroutine continue the handling of a request. Post runs f on the
 // exchange's event loop, or never if the exchange has ended.
@@ -84,8 +84,8 @@ type FrontNamer interface{ Front() string }
 // that the proxy has left.
 type MemoryLimiter interface{ LimitBytes(most int32) int32 }
 
-// Fault says why a handler closes a connection. The proxy logs and counts each one
-// as the CloseReason of the same name.
+// Fault is the reason for which a request handler closes a client's connection, such as an unreadable request. The proxy logs and counts
+// each fault as the CloseReason of the same name.
 type Fault uint8
 
 // The faults that handlers find.

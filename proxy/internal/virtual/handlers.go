@@ -23,11 +23,15 @@ import (
 // Before a handler responds for a mirror topic, it sends a request to the broker on the client's own connection, and passes on any error.
 // So the broker's authorisation applies.
 type Handlers struct {
-	view             View
-	moves            movesView                            // view as a movesView, or nil if it doesn't implement that
-	switches         switchView                           // view as a switchView, or nil if it doesn't implement that
-	notes            ledger.Notes                         // view as ledger.Notes, or nil if it doesn't implement that
-	decider          atomic.Pointer[zeroloss.TxnRecorder] // see UseDecider
+	view View
+	// the same value as the field view, or nil if that doesn't implement movesView
+	moves movesView
+	// the same value as the field view, or nil if that doesn't implement switchView
+	switches switchView
+	// the same value as the field view, or nil if that doesn't implement ledger.Notes
+	notes ledger.Notes
+	// has the outcomes of transactions that zero_loss protected (see UseTxnRecorder)
+	txnRecorder      atomic.Pointer[zeroloss.TxnRecorder]
 	putTrim          PutTrim
 	members          moved.Members
 	refusals         refusalLog
@@ -45,9 +49,9 @@ type Handlers struct {
 	count            Counters
 	writes           inflightWrites // clients' writes to mirror topics that are under way
 
-	// unknownIDs holds the topic ids that brokers report for a mirror topic's name but that are not in the ledger, for example after
-	// somebody has recreated the topic (M22). Without this map, a Fetch with such an id would be forwarded like a Fetch for an ordinary
-	// topic.
+	// unknownIDs holds the topic ids that brokers report for a mirror topic's name but that are not in the ledger. Such an id appears, for
+	// example, after somebody has recreated the topic (M22). Without this map, a Fetch with such an id would be forwarded like a Fetch for
+	// an ordinary topic.
 	unknownIDs sync.Map // [16]byte → topic name
 	// replaced holds the mirror topics for which the newest Metadata response had a different id than the ledger. A request by topic name
 	// can't distinguish the old topic from the new one. Until the ledger is updated, such a request would read the new log with the old
@@ -59,7 +63,7 @@ type Handlers struct {
 // of them may be nil.
 type Counters struct {
 	Hidden func(topic string, partition int32, batches int)
-	// a transaction is open among mirrored records, so the LSO is below the high watermark (H16)
+	// OpenTxn counts an open transaction among mirrored records, which keeps the last stable offset below the high watermark (H16).
 	OpenTxn          func(topic string, partition int32)
 	Refused          func(topic string, partition int32, api string)
 	NativeLost       func(topic string, partition int32) // the broker has lost records from before the failover (H4)
@@ -172,8 +176,8 @@ func (h *Handlers) handlerOf(key int16) func(x Exchange, version int16, body []b
 	return nil
 }
 
-// NeedsHandler reports whether a request must be passed to Handle. A Produce must if it includes a mirror topic. A Fetch always must,
-// because its session may include a mirror topic.
+// NeedsHandler reports whether a request must be passed to Handle. A Produce needs a handler only if it includes a mirror topic. A Fetch
+// always needs one, because its session may include a mirror topic.
 func (h *Handlers) NeedsHandler(hdr protocol.RequestHeader, frame []byte) bool {
 	if hdr.Key != protocol.KeyProduce {
 		return hdr.Key == protocol.KeyFetch || h.handlerOf(hdr.Key) != nil // Fetch is tested first because handlerOf allocates.
@@ -220,8 +224,10 @@ func (h *Handlers) mirrorTopic(name string, id [16]byte) (string, bool) {
 	return h.topicByAlias(id)
 }
 
-// snapshot returns the ledger entry of a mirror partition. It returns nil if this instance's copy of the ledger is stale and might miss a
-// truncation (H10), if the entry is not usable, or if the id or the name belongs to another topic.
+// snapshot returns the ledger entry of a mirror partition. It returns nil in these cases:
+//   - This instance's copy of the ledger is stale, and might miss a truncation (H10).
+//   - The entry is missing or not usable.
+//   - The id or the name belongs to another topic than the entry describes.
 func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 	if !h.view.Fresh() {
 		return nil
@@ -247,23 +253,23 @@ func (h *Handlers) snapshot(k partkey.Key, id [16]byte) *ledger.Partition {
 // client reset its position, because this instance may only be lagging (H12). The instance reads the ledger continuously, so syncLedger
 // only waits until it next reaches the end.
 const (
-	rereadPoll = 20 * time.Millisecond
-	rereadMax  = 3 * time.Second
+	ledgerSyncPoll = 20 * time.Millisecond
+	ledgerSyncWait = 3 * time.Second
 )
 
 // syncLedger calls cb(true) once this instance has read everything that was in the ledger at the time of the call. It calls cb(false) if
-// that takes longer than rereadMax.
+// that takes longer than ledgerSyncWait.
 func (h *Handlers) syncLedger(x Exchange, cb func(ok bool)) {
-	asked := h.now()
+	began := h.now()
 	var poll func()
 	poll = func() {
 		switch {
-		case h.view.Fresh() && h.readSince(asked):
+		case h.view.Fresh() && h.readSince(began):
 			cb(true)
-		case h.now().Sub(asked) > rereadMax:
+		case h.now().Sub(began) > ledgerSyncWait:
 			cb(false)
 		default:
-			x.After(rereadPoll, poll)
+			x.After(ledgerSyncPoll, poll)
 		}
 	}
 	poll()
@@ -293,9 +299,9 @@ func physicalEpoch(p *ledger.Partition, shown int32) (pe int32, ok bool) {
 	return pe, pe >= 0
 }
 
-// fencingEpoch returns the current leader epoch to send to the broker in a request that can't recover from a wrong refusal. It returns -1
-// (no check) for the newest epoch in the ledger's history, because Metadata shows that epoch even while the broker's own is still lower
-// (see shownEpoch). If the broker refused an epoch that Metadata shows, franz-go would stall.
+// fencingEpoch returns the current leader epoch to send to the broker, in a request that can't recover from a wrong refusal. If the client
+// has the newest epoch in the ledger, the result is -1, which turns the broker's check off. Metadata shows that epoch even before the
+// broker has reached it (see shownEpoch), and a refusal would stall franz-go.
 func fencingEpoch(p *ledger.Partition, shown int32) int32 {
 	pe, ok := physicalEpoch(p, shown)
 	if !ok || shown == p.Log.Chain.Newest() {
@@ -304,9 +310,9 @@ func fencingEpoch(p *ledger.Partition, shown int32) int32 {
 	return pe
 }
 
-// RewriteResponse rewrites a broker's response to a forwarded request. For mirror topics, it raises the leader epochs, except -1, to those
-// that clients see (M13), and translates or hides the offsets. The result may be body itself. Produce and Fetch responses for mirror topics
-// come from their handlers instead.
+// RewriteResponse rewrites a broker's response to a forwarded request. For mirror topics, it raises the leader epochs to those that clients
+// see (M13), and translates or hides the offsets. An epoch of -1 stays unchanged. The result may be body itself. Produce and Fetch
+// responses for mirror topics come from their handlers instead.
 func (h *Handlers) RewriteResponse(key, version int16, body []byte) ([]byte, error) {
 	switch key {
 	case protocol.KeyFetch:
@@ -333,8 +339,8 @@ func (h *Handlers) RewriteResponse(key, version int16, body []byte) ([]byte, err
 	return body, err
 }
 
-// rejectMirrors returns ErrTopicsMoved if a forwarded Fetch response contains a mirror topic. The request was then sent before the topic
-// became a mirror topic, so the response has the broker's untranslated offsets.
+// rejectMirrors returns ErrBecameMirrorTopic if a forwarded Fetch response contains a mirror topic. The request was then sent before the
+// topic became a mirror topic, so the response has the broker's untranslated offsets.
 func (h *Handlers) rejectMirrors(version int16, body []byte) error {
 	var r protocol.FetchResponse
 	if err := r.Decode(version, body); err != nil {
@@ -342,7 +348,7 @@ func (h *Handlers) rejectMirrors(version int16, body []byte) error {
 	}
 	for i := range r.Topics {
 		if _, ok := h.mirrorTopic(r.Topics[i].Name, r.Topics[i].ID); ok {
-			return ErrTopicsMoved
+			return ErrBecameMirrorTopic
 		}
 	}
 	return nil

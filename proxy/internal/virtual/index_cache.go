@@ -36,20 +36,21 @@ type partitionIndex struct {
 
 	hidden []hiddenRange // ranges that were read completely and have no visible batch
 
-	checkedEpoch int32 // the broker's newest leader epoch whose leader was checked for records lost from before the failover
+	// checkedEpoch is the broker's newest leader epoch for which the proxy has checked that no records from before the failover were lost.
+	checkedEpoch int32
 
 	startP, startV int64 // If the broker's log start is startP, the first visible record has the client-visible offset startV.
 
-	trimID string // the id of the ledger note with the partition's log start (see shownStart)
+	trimID string // the key of the ledger entry that may hold a log start set by DeleteRecords (see shownStart)
 
 	times *timeIndex // nil until a look-up by timestamp needs it
 }
 
-func newPartitionIndex(set spanVersion, leader int32) *partitionIndex {
-	return &partitionIndex{spans: set, leader: leader, index: epoch.NewIndex(maxSamples), startP: -1, startV: -1}
+func newPartitionIndex(version spanVersion, leader int32) *partitionIndex {
+	return &partitionIndex{spans: version, leader: leader, index: epoch.NewIndex(maxSamples), startP: -1, startV: -1}
 }
 
-// get returns the partition's index. It creates a new index if the log's spans have changed.
+// get returns the partition's index. It creates a new index if the log's offset mapping has changed.
 func (a *indexCache) get(k partkey.Key, p *ledger.Partition) *partitionIndex {
 	return a.getForLeader(k, p, -1)
 }
@@ -58,19 +59,19 @@ func (a *indexCache) get(k partkey.Key, p *ledger.Partition) *partitionIndex {
 // gets a new index, because it may have lost the log's end and have other records at those offsets. An earlier leader gets a temporary
 // index that is not stored.
 func (a *indexCache) getForLeader(k partkey.Key, p *ledger.Partition, pe int32) *partitionIndex {
-	set := spansOf(p)
+	version := spanVersionOf(p)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	c, known := a.partitions[k]
-	current := known && c.spans == set
+	current := known && c.spans == version
 	switch {
 	case current && pe >= 0 && pe < c.leader:
-		return newPartitionIndex(set, pe) // The read is from a former leader, whose log may differ. It must not change the stored index.
+		return newPartitionIndex(version, pe) // The read is from a former leader, whose log may differ. It must not change the stored index.
 	case current && pe <= c.leader:
 		return c
 	}
 
-	c = newPartitionIndex(set, pe)
+	c = newPartitionIndex(version, pe)
 	full := !known && len(a.partitions) >= maxIndexes
 	if a.partitions == nil || full {
 		// The first index creates the map. A full map is dropped to limit its memory, which only makes look-ups read again.
@@ -80,8 +81,8 @@ func (a *indexCache) getForLeader(k partkey.Key, p *ledger.Partition, pe int32) 
 	return c
 }
 
-// hiddenRange is a range (from, to] of the broker's offsets in which no batch that clients can see ends. Look-ups skip such a range without
-// reading it.
+// hiddenRange is a range (from, to] of the broker's offsets that was found to hold only hidden records: no visible batch ends in it. The
+// proxy caches such ranges, so that later look-ups skip them without reading.
 type hiddenRange struct{ from, to int64 }
 
 const maxHiddenRanges = 32
@@ -173,8 +174,9 @@ func (c *partitionIndex) start(p int64) (v int64, ok bool) {
 	return c.startV, c.startP == p && p >= 0
 }
 
-// timeIndex returns a time index that begins at or before from. It creates a new index if there is no such index, or if retention has
-// removed the batch with the largest timestamp. The caller must keep using the returned index, because c may replace its index at any time.
+// timeIndex returns a time index that begins at or before the broker's offset from. It creates a new index if there is no such index, or if
+// retention has removed the batch with the largest timestamp. The caller must keep using the returned index, because c may replace its
+// index at any time.
 func (c *partitionIndex) timeIndex(from, start int64) *timeIndex {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -19,8 +19,8 @@ type logEnds struct {
 }
 
 // findEnds finds the log's client-visible ends below the broker's high watermark hw. If this instance mirrors the partition, findEnds uses
-// the ends that the mirror has published in memory, unless they are beyond hw. Otherwise it reads the last visible batch. The result is
-// never below the checkpoint in the ledger.
+// the ends that the mirror has in memory, unless they are beyond hw. Otherwise it reads the last visible batch. The result is never below
+// the end that is stored in the ledger.
 func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, code int16)) {
 	if s := nativeSpan(p.Log); s != nil {
 		r.nativeEnds(p, s, hw, cb)
@@ -37,9 +37,10 @@ func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, c
 		cb(known.ends(), 0)
 		return
 	}
-	// A search from the ledger's checkpoint needs the broker's log start only if retention has deleted records beyond the checkpoint.
+	// The search begins at the end that is stored in the ledger, if there is one. It then needs the broker's log start only if retention
+	// has deleted records beyond that end.
 	from := func(done func(code int16)) { done(0) }
-	if !known.ok || r.bounded {
+	if !known.ok || r.hasBounds {
 		from = r.bounds
 	}
 	from(func(code int16) {
@@ -53,7 +54,7 @@ func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, c
 		}
 		r.lastReachable(p, low, hw, func(h visibleBatch, ok bool, code int16) {
 			switch {
-			case code == kerr.OffsetOutOfRange.Code && !r.bounded:
+			case code == kerr.OffsetOutOfRange.Code && !r.hasBounds:
 				r.bounds(func(code int16) {
 					if code != 0 {
 						cb(logEnds{}, code)
@@ -62,7 +63,7 @@ func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, c
 					r.findEnds(p, hw, cb)
 				})
 			case code == kerr.TopicAuthorizationFailed.Code && known.ok:
-				// The client may describe the topic but not read it. It gets the end from the ledger's checkpoint, which is at most 10 s
+				// The client may describe the topic but not read it. It gets the end that is stored in the ledger, which is at most 10 s
 				// old.
 				r.denied = true
 				cb(known.ends(), 0)
@@ -70,7 +71,7 @@ func (r *logReader) findEnds(p *ledger.Partition, hw int64, cb func(e logEnds, c
 				cb(logEnds{}, code)
 			case ok:
 				r.endOf(h, func(v int64, code int16) {
-					// The mirror has reached at least the start of the log's newest span.
+					// The mirror has reached at least the start of the log's newest range.
 					position := max(v, known.position, p.Log.Open().VStart)
 					cb(logEnds{v, position, max(position, known.shown)}, code)
 				})
@@ -98,8 +99,8 @@ func emptyEnds(p *ledger.Partition, start int64) logEnds {
 }
 
 // lastReachable is like lastVisible, but skips a batch that was written after the preceding batch was lost (H2). Consumers stop before such
-// a batch, so the log must end before it too. Only batches above the ledger's checkpoint are checked, because the mirror has already
-// checked the rest.
+// a batch, so the log must end before it too. Only batches above the end in the ledger are checked, because the mirror has already checked
+// the rest.
 func (r *logReader) lastReachable(p *ledger.Partition, low, hi int64, cb func(h visibleBatch, ok bool, code int16)) {
 	l := p.Log
 	r.lastVisible(p, low, hi, 1, func(h visibleBatch, ok bool, code int16) {
@@ -155,15 +156,15 @@ func follows(b epoch.Batch, end int64) bool {
 // batches.
 func (r *logReader) lastVisible(p *ledger.Partition, low, hi, stride int64, cb func(h visibleBatch, ok bool, code int16)) {
 	l := p.Log
-	// Skip the hidden batches at the end of closed spans.
+	// Skip the hidden batches that lie between two visible ranges of the log (spans).
 	for i := l.SpanAtP(hi - 1); i >= 0; i = l.SpanAtP(hi - 1) {
 		s := l.Spans[i]
 		if s.PEnd < 0 || hi <= s.PEnd || hi <= low {
-			break // hi is not among a span's trailing hidden batches, or nothing is left to search.
+			break // No known hidden batches lie directly below hi, or nothing is left to search.
 		}
 		hi = s.PEnd
 		if s.PEnd > s.PStart {
-			break // The span has visible batches, which end at hi.
+			break // This range of the log has visible batches, which end at hi.
 		}
 	}
 
@@ -181,11 +182,11 @@ func (r *logReader) lastVisible(p *ledger.Partition, low, hi, stride int64, cb f
 	var last visibleBatch
 	allHidden := true
 	r.scan(l, from, hi, size, func(b protocol.Batch, e epoch.Batch) bool {
-		at, live, ahead := classifyBatch(l, e)
-		if live {
+		at, visible, ahead := classifyBatch(l, e)
+		if visible {
 			last = visibleBatch{append(last.batch[:0], b...), e, at} // copied, because the buffer will be released
 		}
-		allHidden = allHidden && !live && !ahead
+		allHidden = allHidden && !visible && !ahead
 		return true
 	}, func(end scanEnd) {
 		if allHidden && end.code == 0 && end.next >= hi { // the scan covered the whole range
@@ -272,17 +273,17 @@ func (r *logReader) derivedStart(p *ledger.Partition, cb func(v int64, code int1
 	})
 }
 
-// startAt returns the log start against which to check a Fetch at offset v. Retention can move the start across a hole to the next record.
-// A consumer in that hole has missed no record and must not be reset, so startAt then returns v as the start.
-func (r *logReader) startAt(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
+// startForOffset returns the log start against which to check a Fetch at offset v. Retention can move the start across a hole to the next
+// record. A consumer in that hole has missed no record and must not be reset, so startForOffset then returns v as the start.
+func (r *logReader) startForOffset(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	r.virtualStart(p, func(start int64, code int16) {
 		if code != 0 {
 			cb(start, code)
 			return
 		}
 
-		// A detach may have made the offsets that clients see jump forward to the broker's own. The offsets from Skipped up to the start of
-		// the log's newest span have then never had a record.
+		// A detach may have made the offsets that clients see jump forward to the broker's own. The jump goes from Skipped to the start of
+		// the log's newest range, and its offsets have never had a record.
 		belowOpenSpan := v < start && start == p.Log.Open().VStart
 		if belowOpenSpan && v >= max(p.Log.Skipped(), p.Log.Start) {
 			start = v // The consumer's position is among the offsets that the detach skipped.
@@ -307,13 +308,13 @@ func (r *logReader) startAt(p *ledger.Partition, v int64, cb func(start int64, c
 	})
 }
 
-// startFor is like startAt, but doesn't wait for remote storage if retention has certainly not reached v. If the look-up then fails,
-// startFor returns the source's log start as a lower bound. A consumer of new records must not depend on the remote storage that holds the
-// oldest records.
-func (r *logReader) startFor(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
+// startOrLowerBound is like startForOffset, but doesn't wait for remote storage if retention has certainly not reached v. If the look-up
+// then ends in a retriable error, the result is the source's log start, as a lower bound. A consumer of new records must not depend on the
+// remote storage that holds the oldest records.
+func (r *logReader) startOrLowerBound(p *ledger.Partition, v int64, cb func(start int64, code int16)) {
 	kept := r.retains(p, v)
 	r.optional = kept
-	r.startAt(p, v, func(start int64, code int16) {
+	r.startForOffset(p, v, func(start int64, code int16) {
 		r.optional = false
 		if kept && code == retryLater {
 			start, code = p.Log.Start, 0

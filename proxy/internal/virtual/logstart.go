@@ -10,9 +10,9 @@ import (
 // on any goroutine when the write has ended.
 type PutTrim func(k partkey.Key, t trimnote.Trim, done func(error))
 
-// shownStart returns the log start that clients see. That is normally derived, the start that follows from the remaining records. But a
-// client may have set a start inside a hole with DeleteRecords, and such a start is stored in a ledger note. shownStart fails if the note
-// can't be read.
+// shownStart returns the log start that clients see. The result is normally the parameter derived, which is the start that follows from the
+// remaining records. But a client may have set a start inside a hole with DeleteRecords, and such a start is stored in the ledger.
+// shownStart fails if that ledger entry can't be read.
 func (h *Handlers) shownStart(k partkey.Key, c *partitionIndex, r *ledger.PartitionState, physical, derived int64) (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

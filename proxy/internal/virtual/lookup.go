@@ -24,14 +24,14 @@ func (r *logReader) firstVisible(lp *ledger.Partition, from, to int64, cb func(h
 	c := r.index(lp)
 	hiddenEnd := from
 	r.scan(l, c.skip(from), to, probeBytes, func(b protocol.Batch, e epoch.Batch) bool {
-		at, live, ahead := classifyBatch(l, e)
+		at, visible, ahead := classifyBatch(l, e)
 		switch {
-		case live:
+		case visible:
 			found = visibleBatch{bytes.Clone(b), e, at} // copied, because the buffer will be released
 		case !ahead:
 			hiddenEnd = e.PEnd()
 		}
-		return !live && !ahead
+		return !visible && !ahead
 	}, func(end scanEnd) {
 		if hiddenEnd > from {
 			c.addHidden(from, hiddenEnd)
@@ -59,7 +59,7 @@ type offsetSearch struct {
 const maxGuesses = 4
 
 // locate finds a broker offset from which to read client-visible offset v. No visible batch before the result ends above v. The result lies
-// close to the batch that contains v, or to the next batch if v is in a hole. The search covers only the span (range of the log) that
+// close to the batch that contains v, or close to the next batch if v is in a hole. The search covers only the range of the log (span) that
 // contains v.
 func (r *logReader) locate(p *ledger.Partition, v int64, cb func(at int64, code int16)) {
 	l := p.Log
@@ -80,7 +80,7 @@ func (r *logReader) locate(p *ledger.Partition, v int64, cb func(at int64, code 
 		lo := max(s.PStart, r.start)
 		if s.Kind == epoch.Native {
 			at := s.PStart + v - s.VStart
-			if i+1 < len(l.Spans) { // v may lie in the hole before the next span
+			if i+1 < len(l.Spans) { // v may lie in the hole before the log's next range
 				at = min(at, l.Spans[i+1].PStart)
 			}
 			cb(max(lo, at), 0)

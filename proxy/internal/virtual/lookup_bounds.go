@@ -46,7 +46,7 @@ func prefetchBounds(readers []*logReader, done func()) {
 				r.start = start.Offset
 				r.end = limitToVisible(p, end.Offset)
 				r.leader = end.LeaderEpoch
-				r.bounded = true
+				r.hasBounds = true
 				r.private = nil
 				r.prefetchedUnder = p
 			}
@@ -59,10 +59,9 @@ func prefetchBounds(readers []*logReader, done func()) {
 func (r *logReader) dropStaleBounds(now *ledger.Partition) {
 	if was := r.prefetchedUnder; was != nil && (was.Record != now.Record || was.Log != now.Log) {
 		s := nativeSpan(now.Log)
-		// The bounds are still valid if the change is the failover that a switch had prepared, and the log did not grow before the
-		// failover. After a switch, hundreds of partitions fail over during one request, and requesting the bounds again for each would be
-		// slow.
-		r.bounded = r.bounded && was.Prepared() && r.failedOverAtEnd(s, now.Log)
+		// The bounds stay valid if the only change is a switch's failover, and the log did not grow before that failover. This exception
+		// saves time, because hundreds of partitions can fail over during one request.
+		r.hasBounds = r.hasBounds && was.Prepared() && r.failedOverAtEnd(s, now.Log)
 	}
 	r.prefetchedUnder = nil
 }
@@ -105,8 +104,8 @@ func listAll(readers []*logReader, version int16, timestamp int64, cb func(liste
 	})
 }
 
-// recheckNative returns the error of c, an earlier check for lost records that covered all partitions together. If c succeeded but is no
-// longer recent, recheckNative repeats the check.
+// recheckNative makes sure that the broker has lost no records from before the failover. c is an earlier check for that, made for all
+// partitions together. If c failed, cb gets its error. Otherwise the check is repeated, unless it is still recent.
 func (r *logReader) recheckNative(c *nativeCheck, now *ledger.Partition, cb func(code int16)) {
 	if c.code != 0 {
 		cb(c.code)

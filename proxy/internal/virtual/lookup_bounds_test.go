@@ -75,12 +75,12 @@ func TestASurveyOutlastsOnlyAStopAtItsEnd(t *testing.T) {
 		b, h := chainBench(t)
 		was := b.View.Partition("m", 0)
 		was.Command = &ledger.Command{By: ledger.PreparedOrigin(1, false)}
-		r := &logReader{bounded: true, prefetchedUnder: was, end: h.Part.End(), leader: h.Part.Epoch}
+		r := &logReader{hasBounds: true, prefetchedUnder: was, end: h.Part.End(), leader: h.Part.Epoch}
 		if appended > 0 {
 			h.Append(appended, 0)
 		}
 		h.FailOver(0, 0)
 		r.dropStaleBounds(b.Mirror("m", 0, h.Log))
-		require.Equal(t, appended == 0, r.bounded)
+		require.Equal(t, appended == 0, r.hasBounds)
 	}
 }

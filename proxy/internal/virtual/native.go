@@ -45,9 +45,10 @@ type checkRate struct {
 	n     int32
 }
 
-// neighbours returns checks for the other partitions of a topic, if the connection needs checks so often that adding them is cheaper. Some
-// producers send one partition in each request. Without the added checks, each of their requests to a large topic would wait for a check.
-func (h *Handlers) neighbours(x Exchange, k partkey.Key, now time.Time) (out []*nativeCheck) {
+// siblingChecks returns checks for lost records in the other partitions of k's topic. It returns none unless the connection needs checks so
+// often that making them together is cheaper. Some producers send one partition in each request. Without the added checks, each of their
+// requests to a large topic would wait for a check.
+func (h *Handlers) siblingChecks(x Exchange, k partkey.Key, now time.Time) (out []*nativeCheck) {
 	r := &x.State().checks
 	if !recent(r.since, now) {
 		*r = checkRate{since: now}
@@ -68,8 +69,9 @@ func (h *Handlers) neighbours(x Exchange, k partkey.Key, now time.Time) (out []*
 	return out
 }
 
-// nativeCheck is the input and result of a check that the broker has not lost records of a failed-over partition from before the failover.
-// After such a loss, the proxy's offset translation would be wrong. code is 0 if the check passed, and otherwise the error for the client.
+// nativeCheck is one failed-over partition's entry in a check for lost records. The check makes sure that the broker still has all records
+// from before the failover, because the proxy's offset translation would otherwise be wrong. Afterwards, code is 0 if the check passed, and
+// otherwise the error for the client.
 type nativeCheck struct {
 	key  partkey.Key
 	log  *ledger.Partition
@@ -82,7 +84,7 @@ type nativeCheck struct {
 func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done func()) {
 	now := h.now()
 	q, ok := newEpochRequest(x)
-	asked := map[partkey.Key][]*nativeCheck{} // a client may name a partition twice
+	requested := map[partkey.Key][]*nativeCheck{} // a client may name a partition twice
 	add := func(c *nativeCheck) {
 		c.code = 0
 		s := nativeSpan(c.log.Log)
@@ -94,8 +96,8 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 		}
 
 		c.code = kerr.UnknownServerError.Code
-		asked[c.key] = append(asked[c.key], c)
-		if len(asked[c.key]) > 1 {
+		requested[c.key] = append(requested[c.key], c)
+		if len(requested[c.key]) > 1 {
 			return
 		}
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
@@ -107,13 +109,13 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 	for _, c := range parts {
 		add(c)
 	}
-	if len(asked) == 0 {
+	if len(requested) == 0 {
 		done()
 		return
 	}
 	last := q.Topics[len(q.Topics)-1]
 	if !anew {
-		for _, c := range h.neighbours(x, partkey.Of(last.Topic, last.Partitions[0].Partition), now) {
+		for _, c := range h.siblingChecks(x, partkey.Of(last.Topic, last.Partitions[0].Partition), now) {
 			add(c)
 		}
 	}
@@ -122,7 +124,7 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 		if !ok {
 			code = kerr.UnsupportedVersion.Code
 		}
-		for _, cs := range asked {
+		for _, cs := range requested {
 			for _, c := range cs {
 				c.code = code
 			}
@@ -134,7 +136,7 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 		for i := range r.Topics {
 			for j := range r.Topics[i].Partitions {
 				a := &r.Topics[i].Partitions[j]
-				for _, c := range asked[partkey.Of(r.Topics[i].Topic, a.Partition)] {
+				for _, c := range requested[partkey.Of(r.Topics[i].Topic, a.Partition)] {
 					h.applyNativeCheck(x, c, a, now)
 				}
 			}
@@ -143,7 +145,8 @@ func (h *Handlers) checkNative(x Exchange, anew bool, parts []*nativeCheck, done
 	})
 }
 
-// applyNativeCheck sets c.code from the broker's end offset for the leader epoch that precedes the records written since the failover.
+// applyNativeCheck sets c.code from the broker's OffsetForLeaderEpoch result. Records were lost if the last epoch from before the failover
+// ends below the offset at which clients' writes begin.
 func (h *Handlers) applyNativeCheck(x Exchange, c *nativeCheck, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, now time.Time) {
 	switch s := nativeSpan(c.log.Log); {
 	case a.ErrorCode != 0:
@@ -245,9 +248,9 @@ func (r *logReader) endOffset(p *ledger.Partition, e int32, cb func(epoch int32,
 
 // responseEpoch returns the leader epoch to which the end offset in the broker's result belongs. Version 0 has no such field, so the result
 // is then the requested epoch.
-func responseEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, asked int32) int32 {
+func responseEpoch(version int16, a *kmsg.OffsetForLeaderEpochResponseTopicPartition, requested int32) int32 {
 	if version == 0 {
-		return asked
+		return requested
 	}
 	return a.LeaderEpoch
 }

@@ -58,22 +58,22 @@ type logReader struct {
 	// isolation decides whether bounds takes the high watermark or the last stable offset as the end.
 	isolation int8
 
-	start, end      int64 // the broker's log start and high watermark; valid if bounded is set
+	start, end      int64 // the broker's log start and high watermark; valid if hasBounds is set
 	leader          int32 // the broker's leader epoch when the bounds were read; -1 from an old broker
-	bounded         bool
+	hasBounds       bool
 	prefetchedUnder *ledger.Partition // the partition's ledger state when prefetchBounds ran; cleared by dropStaleBounds
-	// private replaces the shared index while the bounds come from a follower, so that the follower's lagging log can't mislead other
-	// readers.
+	// private is this reader's own cache of look-ups, which is used while the reader reads from a follower. The follower's log may lag, and
+	// so must not affect the shared cache.
 	private *partitionIndex
 	// optional is set if the caller can do without the result. No read then waits for remote storage.
 	optional bool
 
-	denied bool // findEnds had to use the ledger's checkpoint, because the client may not read the log
+	denied bool // denied is set if the client may not read the log, so that findEnds had to use the end in the ledger.
 }
 
 // index returns the cache of look-ups for the log that r reads.
 func (r *logReader) index(p *ledger.Partition) *partitionIndex {
-	if !r.bounded {
+	if !r.hasBounds {
 		return r.h.indexes.get(r.key, p)
 	}
 	if r.private != nil {
@@ -84,7 +84,7 @@ func (r *logReader) index(p *ledger.Partition) *partitionIndex {
 
 // bounds requests the broker's log start and high watermark, unless r has them already.
 func (r *logReader) bounds(cb func(code int16)) {
-	if r.bounded {
+	if r.hasBounds {
 		cb(0)
 		return
 	}
@@ -100,7 +100,7 @@ func (r *logReader) bounds(cb func(code int16)) {
 		r.leader = pe
 		r.private = nil
 		r.end = limitToVisible(r.h.view.Partition(r.key.Topic, r.key.Partition), p)
-		r.bounded = code == 0
+		r.hasBounds = code == 0
 		cb(code)
 	})
 }
@@ -150,8 +150,8 @@ type scanEnd struct {
 }
 
 // scan calls visit for each batch in the range [from, to) of the broker's offsets, in order, until visit returns false. It includes a batch
-// that contains from, and skips the hidden batches at the end of closed spans. The parameter first is the size of the first read in bytes,
-// and later reads grow.
+// that contains from. It skips the hidden batches between two visible ranges of the log. The parameter first is the size of the first read
+// in bytes, and later reads grow.
 func (r *logReader) scan(l *epoch.Log, from, to int64, first int32, visit func(protocol.Batch, epoch.Batch) bool, done func(scanEnd)) {
 	p := skipHiddenTail(l, from)
 	if p >= to {
@@ -162,7 +162,7 @@ func (r *logReader) scan(l *epoch.Log, from, to int64, first int32, visit func(p
 		if c.code != 0 && r.private != nil {
 			c.code = retryLater // These bounds are a follower's, and only the leader can decide that an offset is out of range.
 		}
-		if c.code == kerr.OffsetOutOfRange.Code && r.bounded {
+		if c.code == kerr.OffsetOutOfRange.Code && r.hasBounds {
 			// Retention has deleted records since the bounds were read. That doesn't mean that the client's offset is out of range.
 			c.code = retryLater
 		}

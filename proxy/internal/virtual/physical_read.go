@@ -97,9 +97,9 @@ func (r *logReader) readWithRetry(q physicalRead, cb func(readResult)) {
 	})
 }
 
-// hasUnreturnedRecords finds out whether the log has records in [q.from, hw) although q returned none. The range can really be empty,
-// because the log cleaner before Kafka 4 may remove a log's last batches. In that case, a read of the last offset is empty too, and q.from
-// is not in remote storage.
+// hasUnreturnedRecords finds out whether the log has records in [q.from, hw) although the read q returned none. The range can really be
+// empty, because the log cleaner before Kafka 4 may remove a log's last batches. The range counts as empty if q.from is not in remote
+// storage, and a read of the last offset returns nothing too.
 func (r *logReader) hasUnreturnedRecords(q physicalRead, hw int64, cb func(exist bool, code int16)) {
 	probe := func() {
 		r.fetch(physicalRead{from: hw - 1, maxBytes: probeBytes, version: lastFetchByName}, func(last readResult) {

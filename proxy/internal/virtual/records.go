@@ -5,11 +5,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// epochBatch is an alias of epoch.Batch, the parsed header of a record batch from which package epoch decides whether the batch is visible.
+// epochBatch is the parsed header of a record batch in the broker's log. The proxy uses it to decide whether clients see the batch, and at
+// which offset. It is an alias of epoch.Batch.
 type epochBatch = epoch.Batch
 
-// findRecord returns the client-visible offset and the timestamp of the batch's first record that is at or above offset least and for which
-// want returns true. It returns (-1, -1) if there is none. want gets the record's stored offset delta and its timestamp in ms. Only worker
+// findRecord returns the client-visible offset and the timestamp of the first record in a batch that want accepts. It ignores records below
+// offset least, and returns (-1, -1) if no record matches. want gets the record's stored offset delta and its timestamp in ms. Only worker
 // goroutines may call findRecord, because it decompresses the batch.
 func findRecord(b protocol.Batch, h visibleBatch, least int64, want func(delta, timestamp int64) bool) (v, timestamp int64, err error) {
 	offset, err := virtualOffsets(b, h)

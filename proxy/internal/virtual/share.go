@@ -45,8 +45,8 @@ type sharePart struct {
 
 func (p *sharePart) key() partkey.Key { return partkey.Of(p.topic, p.partition) }
 
-// shareSession is the proxy's state for one member's share session (KIP-932) on one connection. It links the client's session with the
-// proxy to the corresponding session with the broker.
+// shareSession is the proxy's state for one member's share session (KIP-932) on one connection. The client has a session with the proxy,
+// and the proxy has a matching session with the broker. shareSession keeps the two in step.
 type shareSession struct {
 	parts         map[shareKey]*sharePart
 	extraRequests int64 // the number of requests that the proxy has added to the broker's session
@@ -231,14 +231,14 @@ func (c *shareCall) restart() {
 	})
 }
 
-// shareLog returns the ledger state that decides which of a partition's records are visible, or nil if that state is not known for sure.
-// Unlike other consumers, share groups are still served after a detach, because their members never choose an offset.
-func (h *Handlers) shareLog(p *sharePart) *ledger.Partition {
+// shareSnapshot returns the ledger state that decides which of a partition's records are visible, or nil if that state is not known for
+// sure. Unlike other consumers, share groups are still served after a detach, because their members never choose an offset.
+func (h *Handlers) shareSnapshot(p *sharePart) *ledger.Partition {
 	return h.snapshot(p.key(), p.clientTopicID)
 }
 
-// topicEntry returns the entry for the given topic id in topics. If there is no such entry, it appends empty. places maps topic ids to
-// indexes in topics.
+// topicEntry returns the entry for the given topic id in topics. If there is no such entry, it first appends the parameter empty as a new
+// entry. places maps topic ids to indexes in topics.
 func topicEntry[T any](topics *[]T, places map[[16]byte]int, id [16]byte, empty T) *T {
 	i, ok := places[id]
 	if !ok {

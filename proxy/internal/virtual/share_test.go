@@ -399,7 +399,7 @@ func TestM12ShareSessionWhenTopicsMove(t *testing.T) {
 
 	r := kmsg.ShareFetchResponse{Version: 2, Topics: []kmsg.ShareFetchResponseTopic{{TopicID: m.id}}}
 	_, err := b.h.RewriteResponse(protocol.KeyShareFetch, 2, r.AppendTo(nil))
-	require.ErrorIs(t, err, ErrTopicsMoved, "the answer to a request that has passed before")
+	require.ErrorIs(t, err, ErrBecameMirrorTopic, "the answer to a request that has passed before")
 
 	m.id = b.SetTopicID("z", 3)
 	for i := range 100 {

@@ -13,20 +13,21 @@ import (
 // sourceEnd returns the end of a mirrored log's last record, and the offset that the mirror has reached on the source. Both are -1 if
 // unknown. hw is the broker's high watermark, and reached is an offset up to which the caller has seen the log's records.
 //
-// The result comes from the checkpoint, the ledger entry with the mirror's progress. The mirroring instance has newer values in memory, but
-// doesn't use them, because other instances and a later failover have only the checkpoint.
+// The result comes from the checkpoint, the ledger entry with the mirror's progress. The mirroring instance has newer values in memory.
+// sourceEnd doesn't use those, because other instances and a later failover have only the checkpoint.
 func sourceEnd(p *ledger.Partition, hw, reached int64) (lastRecord, end int64) {
 	switch cp := p.Checkpoint; {
 	case cp == nil || p.Record == nil:
 		// The ledger has no entry with the mirror's progress.
 	case cp.P > hw:
-		// The checkpoint's end in the broker's offsets (P) is above the high watermark. A consumer that was advanced to that end would skip
-		// records.
+		// The end that the ledger has for the copy (P) is above the broker's high watermark. A consumer that was advanced to that end would
+		// skip records.
 	case p.Record.Shadow != nil || p.Log.Open().Kind != epoch.Mirrored:
 		// The log that clients see doesn't follow the source now. Either the mirror is building a new copy (Shadow) to replace it, or the
 		// partition has failed over.
 	case cp.V <= reached && cp.Stands(p.Record):
-		// When the mirror opens a new span, the end must not fall while that span has no checkpoint yet (H31).
+		// The mirror may have begun a new range of the log, for which the ledger has no progress yet. The end must not fall meanwhile
+		// (H31).
 		return cp.V, cp.Position
 	case checkpointOf(p) != nil:
 		return cp.V, positionOf(p.Log, cp)
@@ -47,8 +48,8 @@ func (p *fetchPart) endAfterLastRecord(hw int64) int64 {
 // ends in a marker.
 func (p *fetchPart) endMarker(c *cursor, out batchSelection, end int64) protocol.Batch {
 	p.outcome = outRespond
-	c.advance(readPosition{p.offset, p.p, p.chain})
-	c.advance(readPosition{end, out.next, out.chain})
+	c.advance(readPosition{p.offset, p.p, p.prevEnd})
+	c.advance(readPosition{end, out.next, out.prevEnd})
 	return protocol.MarkerBatch(end-1, p.log.Log.Chain.At(end-1))
 }
 

@@ -37,34 +37,35 @@ func (h *Handlers) writable(p *ledger.Partition) bool {
 	return p.Record.State.Writable() && (h.switches == nil || !h.switches.WritesBlocked(p))
 }
 
-// mayBecomeWritable reports whether a switch may make a read-only partition writable in a moment. Its clients must then not get the fatal
-// read-only error. The switch's outcome and the partition's state lie in different ledger partitions. So after this instance has read that
-// the clients are on this cluster, it must read the ledger to its end once more. asked is when the caller first saw that the clients are on
-// this cluster.
-func (h *Handlers) mayBecomeWritable(p *ledger.Partition, asked time.Time) bool {
+// mayBecomeWritable reports whether a switch may make a read-only partition writable in a moment. The partition's clients must then not get
+// the fatal read-only error.
+//
+// The switch's outcome and the partition's state lie in different ledger partitions. So after this instance has read that the clients are
+// on this cluster, it must read the ledger to its end once more. seenAt is when the caller first saw that the clients are on this cluster.
+func (h *Handlers) mayBecomeWritable(p *ledger.Partition, seenAt time.Time) bool {
 	c := h.clientsOf(p)
 	role := c.RoleOf(p)
 	if role.FailoverDue() {
 		h.switches.MarkAwaited(p)
 	}
 	if role.WritableSoon() {
-		// Opening covers three cases. A switch is making requests wait, and may end at any moment. Or the partition's failover was
-		// requested by a switch that this instance has not read from the ledger yet. Or the clients are on this cluster, and the failover
-		// is under way.
+		// This covers three cases. A switch is making requests wait, and may end at any moment. Or the partition's failover was requested
+		// by a switch that this instance has not read from the ledger yet. Or the clients are on this cluster, and the failover is under
+		// way.
 		return true
 	}
-	// The result is true if the clients are on this cluster and p may be outdated, because the ledger has not been read to its end or
-	// already has a newer entry.
-	return c.OnThisCluster && (!h.readSince(asked) || h.view.Partition(p.Topic, p.Partition) != p)
+	// If the clients are on this cluster, p may just be outdated. That is possible while the ledger has not been read to its end, or if it
+	// already has a newer entry for the partition.
+	return c.OnThisCluster && (!h.readSince(seenAt) || h.view.Partition(p.Topic, p.Partition) != p)
 }
 
 // failoverWait limits how long after a switch's decision a request waits for all partitions to fail over. The limit is needed because a
 // partition may have no leader.
 const failoverWait = time.Minute
 
-// failoversPending reports whether partitions still have to fail over after the loss of the source. Until they have, the ledger is missing
-// some of the source's producers, because each failover stores its partition's producers. A planned switch gets that state from the
-// source's coordinators instead.
+// failoversPending reports whether partitions still have to fail over after the loss of the source. Each failover stores its partition's
+// producers in the ledger, so the ledger is missing some producers until the last failover. A planned switch gets the producers' state from
+// the source's coordinators instead.
 func (h *Handlers) failoversPending() (due bool) {
 	h.view.Each(func(p *ledger.Partition) {
 		if !due && p.Prepared() {
@@ -131,9 +132,9 @@ func (f *produce) awaitSwitch(waited time.Duration) {
 	}
 }
 
-// mayRedirect reports whether refusing the request before the failover can save the client time. That needs a response version that
-// includes the current leaders. A producer without transactions would gain nothing, because [produce.checkOrder] may refuse it once more
-// after the failover.
+// mayRedirect reports whether refusing the request before the failover can save the client time. The refusal only helps if the response's
+// version can include the current leaders. A producer without transactions would gain nothing, because [produce.checkOrder] may refuse it
+// once more after the failover.
 func (f *produce) mayRedirect() bool {
 	return f.q.TransactionalID != nil && f.q.Acks != 0 && f.supportsLeaderHints()
 }
@@ -168,9 +169,8 @@ func ledElsewhere(t kmsg.OffsetForLeaderEpochResponseTopic) bool {
 	})
 }
 
-// aheadOfFence reports whether the request passed the mirror's front just before a switch back to the source began to make requests wait
-// (the switch's fence). That switch waits for the response before it reads the logs' ends, so the write is safe. A refusal would delay some
-// clients by seconds.
+// aheadOfFence reports whether the request passed the mirror's front just before a switch back to the source reached FENCED. That switch
+// waits for the request's response before it reads the logs' ends, so the write is safe. A refusal would delay some clients by seconds.
 func (f *produce) aheadOfFence(p *ledger.Partition) bool {
 	x, ok := f.x.(FrontNamer)
 	// The switch waits only for requests that came through the mirror's own front. Draining means that the switch is still waiting for

@@ -26,13 +26,14 @@ func (h *Handlers) mustAwaitLedger(topic string) bool {
 	return ok && h.view.HasTopic(topic)
 }
 
-// awaitLedger calls done when fits returns true, or at the latest after ledgerWait or half of the request's timeout, whichever is shorter.
-func (h *Handlers) awaitLedger(x Exchange, timeoutMillis int32, fits func() bool, done func()) {
+// awaitLedger calls done once updated returns true. It waits at most ledgerWait or half of the request's timeout, whichever is shorter, and
+// then calls done anyway.
+func (h *Handlers) awaitLedger(x Exchange, timeoutMillis int32, updated func() bool, done func()) {
 	view, ok := h.view.(topicChangeNotifier)
 	limit := h.now().Add(min(ledgerWait, time.Duration(timeoutMillis)*time.Millisecond/2))
 	var poll func()
 	poll = func() {
-		if !ok || fits() {
+		if !ok || updated() {
 			done()
 			return
 		}

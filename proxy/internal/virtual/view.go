@@ -26,7 +26,8 @@ func usable(p *ledger.Partition) bool {
 }
 
 // checkpointOf returns the partition's checkpoint, the ledger entry that says where the log ended a few seconds ago. It returns nil if the
-// checkpoint belongs to another history of the log (lineage), or if a later truncation has outdated it.
+// checkpoint describes another log, such as that of a topic before it was recreated. It also returns nil if a later truncation has outdated
+// the checkpoint.
 func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	cp := p.Checkpoint
 	if cp == nil || p.Record == nil || cp.Lineage != p.Record.Lineage {
@@ -34,24 +35,27 @@ func checkpointOf(p *ledger.Partition) *ledger.Checkpoint {
 	}
 	last := p.Log.Open()
 	if !p.Log.HasGeneration(cp.Gen) && (cp.Gen >= 0 || p.Record.Shadow != nil) {
-		return nil // The checkpoint belongs to a new copy of the log that is still being built, or to a span that no longer exists.
+		// This ledger entry describes a new copy of the log that is still being built, or a range of the log that no longer exists.
+		return nil
 	}
 	of := cp.Gen
 	if of < 0 {
 		of = cp.Under
 	}
-	// Each truncation begins a new span with the next number (generation). limit is the offset up to which clients still see the span in
-	// which the checkpoint was taken. A checkpoint whose end (V) lies above limit would show truncated records.
+	// Each truncation begins a new range of the log, with the next generation number. limit is the offset up to which clients still see the
+	// range in which the checkpoint was stored. A checkpoint whose end (V) lies above limit would show truncated records.
 	switch limit, ok := generationEnd(p.Log, of); {
 	case ok && cp.V > limit:
 		return nil // The log was truncated below the checkpoint's end.
 	case !ok && cp.V > last.VStart:
-		return nil // The checkpoint's span no longer exists, and the log's newest span begins below the checkpoint's end.
+		// The range of the log in which the checkpoint was stored no longer exists, and the newest range begins below the checkpoint's end.
+		return nil
 	}
 	return cp
 }
 
-// positionOf returns the source offset that the mirror had reached at the checkpoint, lowered by any later truncation.
+// positionOf returns the source offset that the mirror had reached according to the ledger entry cp. If the log has been truncated since,
+// the result is lowered accordingly.
 func positionOf(l *epoch.Log, cp *ledger.Checkpoint) int64 {
 	under := cp.Under
 	if under == 0 {
@@ -60,11 +64,11 @@ func positionOf(l *epoch.Log, cp *ledger.Checkpoint) int64 {
 	if limit, ok := generationEnd(l, under); ok {
 		return max(min(cp.Position, limit), cp.V)
 	}
-	return cp.V // The checkpoint's span was replaced by a span that begins at the same offset or lower.
+	return cp.V // The range of the log that cp describes was replaced by a range that begins at the same offset or lower.
 }
 
-// generationEnd returns the client-visible offset at which the mirrored span with number (generation) g ends, or maxOffset if the span is
-// still open. A checkpoint taken in that span is not valid for higher offsets.
+// generationEnd returns the client-visible offset at which a mirrored range of the log ends, or maxOffset if it is the newest range. g is
+// the range's number (generation). The progress that the mirror stored for that range is not valid for higher offsets.
 func generationEnd(l *epoch.Log, g int16) (v int64, ok bool) {
 	for i := range l.Spans {
 		switch s := &l.Spans[i]; {
@@ -85,12 +89,14 @@ type knownEnd struct {
 	position int64
 	shown    int64
 	ok       bool
-	current  bool // The end comes from this instance's own mirror, so no visible batch above it has been confirmed.
+	// current is set if the end comes from this instance's own mirror, which has confirmed no visible batch above that end.
+	current bool
 }
 
-// endBelow returns the newest log end at or below the broker's high watermark hw that this instance knows without a read. The end can't be
-// computed from hw, because hw also counts hidden batches (H14). If this instance mirrors the partition, endBelow uses the end in memory,
-// provided that it matches the ledger and is not beyond hw. Otherwise it uses the ledger's checkpoint, which may be far lower.
+// endBelow returns the newest log end that this instance knows without a read, and that is at or below the broker's high watermark hw. The
+// end can't be computed from hw, because hw also counts hidden batches (H14). If this instance mirrors the partition, endBelow uses the end
+// in memory, provided that it matches the ledger and is not beyond hw. Otherwise it uses the end that is stored in the ledger, which may be
+// far lower.
 func endBelow(p *ledger.Partition, hw int64) knownEnd {
 	if t := p.Tail(); t.Known && t.PEnd <= hw {
 		return knownEnd{v: t.VEnd, p: t.PEnd, position: max(t.Position, t.VEnd), shown: max(t.EverShown, t.VEnd), ok: true, current: true}
@@ -108,8 +114,8 @@ func confirmedEnd(p *ledger.Partition) int64 {
 	return max(endBelow(p, maxOffset).p, last.PStart)
 }
 
-// limitToVisible lowers hw to the broker's offset at which the visible log ends, while the mirror is appending a new copy of a compacted
-// log (Shadow) after that offset (H15). No batch of the new copy is visible yet.
+// limitToVisible lowers the high watermark hw to the broker's offset at which the visible log ends. It does so only while the mirror
+// appends a new copy of a compacted log (Shadow), because no batch of that copy is visible yet (H15).
 func limitToVisible(p *ledger.Partition, hw int64) int64 {
 	if p != nil && p.Record != nil && p.Record.Shadow != nil {
 		return min(hw, p.Log.Open().PStart)
@@ -120,9 +126,9 @@ func limitToVisible(p *ledger.Partition, hw int64) int64 {
 // everShown returns an upper bound on the offsets that clients have seen of a partition that is being mirrored. It returns -1 if clients
 // saw nothing above the log's end, and maxOffset if the bound is unknown.
 //
-// Clients see a batch as soon as the broker has it. If the mirror doesn't get the response to that write, it hides the batch by opening a
-// new span before it. The batch's consumers are then above the log's end until the records are copied again. So clients may have seen any
-// record that the mirror had fetched. The only bound is the source's end offset, read after the new span was opened.
+// Clients see a batch as soon as the broker has it. If the mirror doesn't get the response to that write, it hides the batch and begins a
+// new range of the log. The batch's consumers are then above the log's end until the records are copied again. So clients may have seen any
+// record that the mirror had fetched. The only bound is the source's end offset, read after the new range began.
 func everShown(p *ledger.Partition) int64 {
 	if p.Record == nil {
 		return -1
@@ -162,8 +168,8 @@ func classifyBatch(l *epoch.Log, b epoch.Batch) (at epoch.Placed, visible, ahead
 	return at, true, false
 }
 
-// skipHiddenTail returns the start of the next span if the broker's offset p lies among the hidden batches at the end of a closed span, or
-// before the first span (M7). Otherwise it returns p.
+// skipHiddenTail moves the broker's offset p past hidden batches, to the start of the log's next visible range (M7). It applies only if p
+// lies before the first range (span) or between two ranges. Otherwise it returns p.
 func skipHiddenTail(l *epoch.Log, p int64) int64 {
 	for i := l.SpanAtP(p); i >= 0 && i+1 < len(l.Spans); i++ {
 		s := l.Spans[i]
@@ -179,7 +185,7 @@ func skipHiddenTail(l *epoch.Log, p int64) int64 {
 }
 
 // readSince reports whether this instance has read everything that was written to the ledger before t. The result applies only to partition
-// states that the caller gets after this call. readSince returns no ledger.SyncedView, because the handlers decide by a partition's state
+// states that the caller gets after this call. The ledger.SyncedView is discarded, because the handlers decide by a partition's state
 // alone.
 func (h *Handlers) readSince(t time.Time) bool {
 	_, read := h.view.SyncedSince(t)

@@ -16,8 +16,8 @@ import (
 // that partition for the group, even if the topic is not a mirror topic. The member keeps its locks until the other cluster has the
 // records, and then the proxy releases them.
 
-// Withholder is an optional interface of an Exchange whose response may lose records to the zero-loss hold. The ShareFetch handler uses it
-// to learn which locked records the member did not get.
+// Withholder is an optional interface of an Exchange. It reports which records the hold of zero_loss has removed from a response, because
+// the other cluster doesn't have them yet. The ShareFetch handler uses it to learn which locked records the member did not get.
 type Withholder interface {
 	// OnWithheld registers f, which is called on the event loop for each partition with withheld records, even after the exchange has
 	// ended. OnWithheld returns false if the exchange can't report withheld records.
@@ -51,14 +51,14 @@ type withheldRecords struct {
 }
 
 // stillUnsafe reports whether the records must still be withheld because the other cluster doesn't have them. It returns false after twice
-// the duration of a lock; from then on, only the partition's lag decides whether it is fetched.
-func (w *withheldRecords) stillUnsafe(g zeroloss.ReleasePolicy, now time.Time) bool {
-	return now.Sub(w.at) < 2*parkedFor && !g.Passes(&w.Need)
+// the duration of a share group's record lock. From then on, only the copy's lag decides whether the partition is fetched.
+func (w *withheldRecords) stillUnsafe(policy zeroloss.ReleasePolicy, now time.Time) bool {
+	return now.Sub(w.at) < 2*parkedFor && !policy.Passes(&w.Need)
 }
 
-// Protect sets the zero-loss policy that decides which records share groups may get. It must be called before any client's request is
-// handled.
-func (h *Handlers) Protect(g zeroloss.ReleasePolicy) { h.shareHold.policy = g }
+// SetReleasePolicy sets the zero-loss policy that decides which records share groups may get. It must be called before any client's request
+// is handled.
+func (h *Handlers) SetReleasePolicy(policy zeroloss.ReleasePolicy) { h.shareHold.policy = policy }
 
 // used reports whether the zero-loss hold has ever been active, in which case the proxy keeps all share sessions. The result never becomes
 // false again, because the proxy must add the partitions back that it has removed from the broker's sessions.
@@ -96,8 +96,9 @@ func (f *shareFetch) trackWithheld() {
 }
 
 // mustExclude reports whether a partition must be removed from the broker's share session, so that withheld records use up no more
-// deliveries. A group that is behind still gets the records that both clusters have, until the copy has lagged for the duration of a lock
-// (parkedFor). After that, the locks of withheld records expire, and each further front would use up one more of their deliveries.
+// deliveries. A group that is behind still gets the records that both clusters have. That ends when the copy has lagged for as long as a
+// record lock lasts (parkedFor). The locks of withheld records then expire, and each further front would use up one more of their
+// deliveries.
 func (f *shareFetch) mustExclude(p *sharePart) bool {
 	s := &f.h.shareHold
 	if !s.everActive.Load() {

@@ -122,7 +122,9 @@ func (s *Set) AwaitSuccessor(ctx context.Context) (instance string, ok bool) {
 			continue
 		}
 		instance, err := s.offer(ctx, c)
-		if err == nil || ctx.Err() != nil { // in both cases the new process must wait for Close
+		if err == nil || ctx.Err() != nil {
+			// The new process is ready, or this process is shutting down anyway. In both cases the connection stays open, so that the new
+			// process waits until Close is called.
 			s.mu.Lock()
 			s.successor = c
 			s.mu.Unlock()

@@ -60,7 +60,7 @@ func Open(o Options, log *slog.Logger) *Set {
 	return s
 }
 
-// adopt keeps the descriptors that are listening TCP sockets and closes the others.
+// adopt returns a socket for each of the descriptors that is a listening TCP socket. It closes the other descriptors.
 func adopt(fds []int) (out []*socket) {
 	for _, fd := range fds {
 		unix.CloseOnExec(fd)

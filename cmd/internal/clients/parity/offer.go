@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/clients/needs"
 )
 
-// Offer returns the part of a cluster's [needs.Offer] that follows from the cluster's Metadata and ApiVersions responses. Offer sends no
-// request.
+// Offer builds a description of what a cluster provides to clients, from the cluster's Metadata and ApiVersions responses. It sends no
+// request, and so leaves out the broker configs, users and ACLs.
 func (c Clusters) Offer(role string, meta kadm.Metadata, apis []*kmsg.ApiVersionsResponse) needs.Offer {
 	conn := c.connConfig(role)
 	o := needs.Offer{

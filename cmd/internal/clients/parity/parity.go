@@ -1,6 +1,6 @@
-// Package parity finds what clients rely on at the source, besides records and offsets, and what the destination doesn't provide. It
-// compares groups' configs, quotas, users and tiered storage. For package needs, it also reads what each cluster offers to clients
-// (offer.go).
+// Package parity finds things that clients rely on at the source, and that are missing at the destination. It compares groups' configs,
+// quotas, users and tiered storage, but not records and offsets. It also reads facts about each cluster, such as its brokers and API
+// versions, for package needs (offer.go).
 //
 // `lockstep check` and the gates of a switch both use this package. The package changes nothing on either cluster.
 package parity
@@ -150,7 +150,8 @@ func readGroupDefaults(ctx context.Context, cl *kgo.Client, group string) (map[s
 func QuotaOptions(m *config.Mirror, dst config.Destination) (mirror.QuotaOptions, error) {
 	acls, err := mirror.NewACLOptions(nil, nil, m.ACLs.ExcludePrincipals)
 	o := mirror.QuotaOptions{Copy: m.CopiesQuotas(), Exclude: acls.Users, SourceUser: rights.User(m.Source), User: rights.User(asSource(dst))}
-	// Lockstep isn't sure of its own principal if it logs in with a certificate, a ticket or a token, because brokers can map those names.
+	// With a certificate, a Kerberos ticket or a token, Lockstep can't be sure of its own principal. Brokers have rules that may map the
+	// name in such a credential to another principal.
 	switch how := dst.SASL.Mechanism; {
 	case how == "":
 		o.Sure = dst.TLS.CertFile == ""

@@ -23,7 +23,7 @@ func Renaming(c *config.Config, files *users.Files, to epoch.Side) mirror.Renami
 	return mirror.Renaming{Users: files, To: to, Unlisted: slices.ContainsFunc(c.Listeners, passes), Certificates: certificatesShown(c)}
 }
 
-// certificatesShown returns the TLS certificates that each cluster's brokers get on the connections that Lockstep opens for clients. It
+// certificatesShown returns the TLS certificates that Lockstep presents to each cluster's brokers when it connects on behalf of clients. It
 // covers only the listeners that swap logins.
 func certificatesShown(c *config.Config) *users.Certificates {
 	var all users.Certificates

@@ -29,8 +29,8 @@ const maxUsersListed = 1000
 // errNoSCRAM means that a cluster is older than Kafka 2.7, or hides the API.
 var errNoSCRAM = errors.New("no API")
 
-// Users reads both clusters' SCRAM users into the offers, and reports each user that exists only on the source. Lockstep can't copy users,
-// because passwords can't be read.
+// Users reports each SCRAM user that exists only on the source. Lockstep can't copy users, because passwords can't be read. Users also
+// stores both clusters' lists of users in the parameter into.
 //
 // Users skips the logins that the fronts have observed, and the users that have an entry in the users file. Package needs checks those
 // logins, and also reports which clients use them.

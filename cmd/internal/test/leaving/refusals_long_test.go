@@ -57,7 +57,7 @@ func TestRefusals(t *testing.T) {
 	require.NoError(t, forgotten.PollFetches(ctx).Err())
 	for range 2 {
 		r := s.detach(ctx, 0, "--topic", topic)[0]
-		require.Equal(t, []detach.Move{{Group: group, Offsets: []*detach.Offset{{Old: 1010, New: 11}}}}, r.Groups)
+		require.Equal(t, []detach.Translation{{Group: group, Offsets: []*detach.Offset{{Old: 1010, New: 11}}}}, r.Groups)
 		require.WithinDuration(t, time.Now().Add(14*24*time.Hour), *r.Differences[0].Until, time.Hour)
 	}
 	said, _ = s.l.CLI(ctx, "detach", "table", "--topic", topic, "--offset", "1012")

@@ -103,7 +103,9 @@ func SameOffsets(t testing.TB, on Env) {
 	stable, err := kadm.NewClient(s.client(s.proxy)).ListCommittedOffsets(ctx, txn)
 	require.NoError(t, err)
 	require.Less(t, stable[txn][0].Offset, int64(start+100_000), "the last stable offset lies below the level")
-	waits := func(topic string) []detach.Wait { return s.detach(ctx, 0, "--check", "--topic", topic)[0].Waits }
+	waits := func(topic string) []detach.PartitionWait {
+		return s.detach(ctx, 0, "--check", "--topic", topic)[0].Waits
+	}
 	s.until(ctx, "the check names the reader", func() bool {
 		w := waits(txn)
 		return w[0].Partition == 0 && slices.Equal(w[0].Readers, []string{"reader"})

@@ -22,12 +22,12 @@ const (
 	maxParallelDials  = 64
 )
 
-// checkAdvertised connects to the broker addresses that the listeners advertise to clients. An instance can't notice by itself that a load
-// balancer or firewall in front of it doesn't pass an address on. A failure is only a warning, because this machine may have other network
-// routes than the clients.
+// checkAdvertised connects to the broker addresses that the listeners advertise to clients. An instance can't detect by itself that a load
+// balancer or a firewall blocks one of these addresses. A failure is only a warning, because this machine may have other network routes
+// than the clients.
 //
-// sources holds the source cluster of each mirror, whose brokers the mirror's fronts advertise too. dst and the values of sources may be
-// nil.
+// sources maps each mirror's name to its source cluster, because the mirror's fronts advertise the source's brokers too. dst and the values
+// of sources may be nil.
 func (k *checker) checkAdvertised(ctx context.Context, dst *checkedCluster, sources map[string]*checkedCluster) {
 	const what = "addresses"
 	for i := range k.c.Listeners {

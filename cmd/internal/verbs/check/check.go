@@ -45,9 +45,9 @@ type Finding struct {
 	Where  string `json:"where"` // what the finding is about, such as "destination" or the name of a cluster or a mirror
 	What   string `json:"what"`
 	Detail string `json:"detail"`
-	Brief  string `json:"-"` // Brief is the same text as Detail, except that long lists are shortened to their first names.
-	// Unknown is set in a warning about something that could not be determined and that could stop clients. It completes the sentence "it
-	// is not known" in a few words, like the field of the same name in [problem.Problem].
+	Brief  string `json:"-"` // Brief is the same text as Detail, except that each long list of names is cut off after a few names.
+	// Unknown is set if the check could not determine something that could stop clients. It names that thing in a few words that complete
+	// the sentence "it is not known …", as in [problem.Problem].
 	Unknown string `json:"-"`
 	// Commands lists the commands that the text in Detail suggests.
 	Commands problem.Commands `json:"commands,omitempty"`
@@ -76,17 +76,17 @@ type checker struct {
 	c        *config.Config
 	findings []Finding
 	load     totalLoad
-	// cleanerRefusal is the error with which the destination refused to disable log cleaning for the test topic, or nil.
+	// cleanerRefusal is the error with which the destination refused to disable log cleaning for the check's temporary topic, or nil.
 	cleanerRefusal   error
 	lostLedgerTopics []string           // topics that were mirrored under a ledger that is now lost
 	name             string             // the destination's name
-	prover           *usercheck.Checker // tries the logins of the users file; set by checkLogins
+	loginChecker     *usercheck.Checker // tries the logins of the users file; set by checkLogins
 	users            *users.Files       // nil if there is no users file, or if it is invalid
 	// nameReplacer replaces words such as "the source" in findings with the clusters' names. It is nil if the clusters have no names.
 	nameReplacer *strings.Replacer
 	sourceLedger *ledger.View // the source's ledger; nil unless both clusters have a ledger
-	// intoFirstCluster is set if this checker's destination is the first of the two clusters in the configuration. The fronts always call
-	// the first cluster their source.
+	// intoFirstCluster is set if this checker's destination is the first of the two clusters in the configuration. That cluster is
+	// [epoch.SideSource] for the fronts, whatever the direction of mirroring.
 	intoFirstCluster bool
 }
 
@@ -145,8 +145,8 @@ func (k *checker) add(l Level, where, what, format string, args ...any) {
 	})
 }
 
-// addClusterFlag returns a wording that adds --cluster to the `lockstep ledger` commands that a finding suggests. If two clusters mirror
-// each other, each has a ledger, so the command must say which cluster it means. where is the finding's subject.
+// addClusterFlag returns a [problem.Wording] that adds --cluster to the `lockstep ledger` commands that a finding suggests. If two clusters
+// mirror each other, each has a ledger, so the command must name the cluster. where is the finding's subject.
 func (k *checker) addClusterFlag(where string) problem.Wording {
 	return problem.Wording{Command: func(c problem.Command) problem.Command {
 		aboutOneOfTwo := where == k.name && k.c.TwoWay()
@@ -161,8 +161,8 @@ func (k *checker) addClusterFlag(where string) problem.Wording {
 	}}
 }
 
-// addUnknown adds a warning about something that could not be determined. unknown describes that thing in a few words. Unless unknown is
-// empty, the first line of the output mentions it even if the check passes.
+// addUnknown adds a warning about something that the check could not determine. The argument unknown names that thing in a few words. If
+// these words are not empty, the first line of the output includes them even when the check passes.
 func (k *checker) addUnknown(unknown, where, what, format string, args ...any) {
 	k.add(Warn, where, what, format, args...)
 	k.findings[len(k.findings)-1].Unknown = k.formatWithNames("%v", []any{errors.New(unknown)}).Words

@@ -20,8 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// checkClientNeeds checks whether the destination offers everything that the clients rely on, as far as the running fronts have observed
-// the clients. If Lockstep has never run, nothing is known about the clients, so only the two clusters are compared.
+// checkClientNeeds checks whether the destination supports everything that the clients rely on. It uses the running fronts' observations of
+// the clients. If Lockstep has never run, there are no observations, so only the two clusters are compared.
 func (k *checker) checkClientNeeds(ctx context.Context, both parity.Clusters, src, dst *checkedCluster) {
 	m := both.Config
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
@@ -38,7 +38,7 @@ func (k *checker) checkClientNeeds(ctx context.Context, both parity.Clusters, sr
 	}
 	c.Source = k.readOffer(ctx, both, rights.OnSource, src, filter.Match)
 	c.Destination = k.readOffer(ctx, both, rights.OnDestination, dst, filter.Match)
-	k.prover.Describe(&c)
+	k.loginChecker.Describe(&c)
 	users, err := both.Users(ctx, &c.Offers, c)
 	settings := needs.Comparison{OKText: c.SettingsSummary()}
 	for _, f := range needs.Judge(c) {
@@ -88,6 +88,7 @@ func (k *checker) readOffer(ctx context.Context, both parity.Clusters, role stri
 	unknown("which limits the brokers of the "+role+" set for clients", err)
 	o.Durability, err = capabilities.ReadDurability(ctx, s.cl, all.Topics, selected)
 	unknown("how safely the "+role+" keeps its topics", err)
-	o.Rights, _ = capabilities.ReadRights(ctx, s.cl) // The comparison of users needs the same right, and reports it if it is missing.
+	// The comparison of the clusters' users also needs the right to read ACLs, and reports if that right is missing.
+	o.Rights, _ = capabilities.ReadRights(ctx, s.cl)
 	return o
 }

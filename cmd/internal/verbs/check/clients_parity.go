@@ -15,15 +15,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/confignote"
 )
 
-// tieredTopics lists the source's topics that use tiered storage, and which of them may have their whole copy on the destination's local
-// disks. It is used to estimate the disk space that the destination needs.
+// tieredTopics lists the source's topics that use tiered storage. It also lists the subset whose copies may be stored entirely on the
+// destination's local disks. It is used to estimate the disk space that the destination needs.
 type tieredTopics struct {
 	onSource      []string // all topics that use tiered storage on the source
 	storedLocally []string // the topics whose copies may be stored entirely on the destination's disks
 }
 
-// checkParity compares the two clusters in everything besides records that clients need, such as group configs and quotas. Mirroring works
-// despite such differences, so they only cause warnings.
+// checkParity looks for differences between the two clusters that affect clients but not records, such as in group configs and quotas.
+// Mirroring works despite such differences, so they only cause warnings.
 func (k *checker) checkParity(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, configs kadm.ResourceConfigs) (t tieredTopics) {
 	// readOnly lists the topics with remote.log.copy.disable. No more of their records are moved to remote storage, so their local
 	// retention equals their total retention.

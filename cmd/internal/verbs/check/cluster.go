@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/brokerprobe"
 )
 
-// apiRequirement is the lowest version of one Kafka API that a broker should support for Lockstep. A broker without that version either
-// fails `lockstep check` or only causes a warning, depending on the requirement's level.
+// apiRequirement is the lowest version of one Kafka API that Lockstep needs or prefers on a broker. Its level says whether a broker without
+// that version fails `lockstep check` or only causes a warning.
 type apiRequirement struct {
 	key     int16
 	version int16

@@ -20,8 +20,8 @@ import (
 // This file tries a fill on a temporary test topic, to find out whether the destination allows fills and how fast they are.
 
 const (
-	// worthMeasuring is the estimated duration of the fills, on idle brokers, above which the check spends a few seconds on measuring the
-	// real rate.
+	// worthMeasuring is a threshold for the fills' duration, as estimated for idle brokers. Above the threshold, the check spends a few
+	// seconds on measuring the real rate.
 	worthMeasuring = 10 * time.Second
 	probeRounds    = 4
 	probeTimeout   = 15 * time.Second
@@ -40,8 +40,8 @@ func compactOnlyTopics(ctx context.Context, src *checkedCluster, topics []string
 	return found, err
 }
 
-// tryFillPolicy tests whether the destination allows the change of cleanup.policy that the fill of a compacted topic needs, and returns the
-// destination's error. topics is the number of such topics. If it is 0, nothing is tested.
+// tryFillPolicy tests whether the destination allows a compacted topic's cleanup.policy to be changed, as a fill requires. It returns the
+// destination's error. topics is the number of compacted topics to fill. If that number is 0, nothing is tested.
 func tryFillPolicy(ctx context.Context, m *config.Mirror, dst *checkedCluster, topics int) (refusal error) {
 	if topics > 0 {
 		// Other checks report a destination that refuses to create a compacted topic.

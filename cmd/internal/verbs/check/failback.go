@@ -17,11 +17,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/plural"
 )
 
-// checkNonEmptyTopics reports destination topics that contain records which this mirror didn't write. If the source has mirrored such a
-// topic from the destination earlier, the mirror will take the topic over in a failback. The mirror leaves all other such topics alone.
-//
-// If the source is still mirroring a topic from the destination, it is correct that the topic is left alone. This is the normal case for a
-// peer, which is a second Lockstep that is set up to mirror in the opposite direction.
+// checkNonEmptyTopics reports destination topics that contain records which this mirror didn't write. There are three cases:
+//   - The source's topic is a failed-over copy of the destination's topic. The mirror will take the destination's topic over in a failback.
+//   - The source is still mirroring the topic from the destination. The mirror correctly leaves the topic alone. This is normal if a second
+//     Lockstep (a peer) is set up to mirror in the opposite direction.
+//   - The records have another origin. The mirror leaves the topic alone, and the check fails.
 func (k *checker) checkNonEmptyTopics(
 	ctx context.Context,
 	m *config.Mirror,
@@ -107,9 +107,10 @@ func mirrorsFrom(p *ledger.Partition, cluster string) bool {
 	return p.Record.SourceCluster == cluster && p.Record.State.Active() // Active includes PAUSED and FAILED, but not STOPPED.
 }
 
-// sharedUpTo returns the offset below which the source's partition equals the destination's. That is the first offset that was not mirrored
-// before a failover, as stored in the source's ledger. sharedUpTo returns -1 if the ledger has no valid such offset for the destination's
-// cluster id and topic id. source is the current id of the source's topic.
+// sharedUpTo returns the offset below which the source's partition equals the destination's, if the source's partition is a failed-over
+// copy of the destination's. p is the partition's entry in the source's ledger, which stores the first offset that was not mirrored. source
+// is the current id of the source's topic. cluster and topic are the destination's ids. The result is -1 if p has no valid offset for these
+// ids.
 func sharedUpTo(p *ledger.Partition, source ledger.ID, cluster string, topic ledger.ID) int64 {
 	if p == nil || p.Record == nil || p.Record.TopicID != source {
 		return -1

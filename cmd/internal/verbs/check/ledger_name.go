@@ -13,8 +13,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// checkLedgerName warns if a topic has, or will get, the name that earlier releases gave the ledger. It also warns if Lockstep can't use
-// the topic __lockstep_stops, because failovers would then be stored only in the ledger.
+// checkLedgerName warns if one of Lockstep's topics is or will be named __mirror_state, which was the ledger's name in earlier releases.
+// Kafka plans to use that name itself.
+//
+// It also warns if Lockstep can't use the topic __lockstep_stops, which keeps a backup of the ledger's facts about failovers.
 func (k *checker) checkLedgerName(ctx context.Context, s *checkedCluster, at ledger.TopicInfo) {
 	const why = "which Kafka plans to take for a topic of its own (KIP-1279)"
 	switch {
@@ -40,7 +42,7 @@ func (k *checker) checkLedgerName(ctx context.Context, s *checkedCluster, at led
 	}
 	switch {
 	case errors.Is(err, kerr.TopicAuthorizationFailed),
-		stops.Err == nil && brokerprobe.Lacking(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
+		stops.Err == nil && brokerprobe.MissingRights(stops.TopicDetail, kmsg.ACLOperationRead, kmsg.ACLOperationWrite) != "":
 		k.add(Warn, s.where, "rights", "the user needs %s, and lacks some of that, %s", rights.FailoverBackup(), harm)
 	case brokerprobe.Refused(err):
 		k.add(Warn, s.where, "ledger", "the brokers refuse the topic %s, %s: %v", stops.Name, harm, err)

@@ -18,9 +18,9 @@ import (
 // loginTimeout is the time that is added to the timeout of checkLogins for each entry of the users file.
 const loginTimeout = 30 * time.Millisecond
 
-// checkLogins tries the logins of the users file, and connects to the broker ports to which the listeners lead. It does so from this
-// machine, at each cluster that could be reached.
-func (k *checker) checkLogins(ctx context.Context, c *config.Config, sides [2]*checkedCluster) {
+// checkLogins tries the logins of the users file, and connects to the broker ports to which the listeners forward clients. It does both
+// from this machine, at each cluster that could be reached.
+func (k *checker) checkLogins(ctx context.Context, c *config.Config, clusters [2]*checkedCluster) {
 	files, broken := users.Open(c)
 	k.users = files
 	if broken != nil {
@@ -28,7 +28,7 @@ func (k *checker) checkLogins(ctx context.Context, c *config.Config, sides [2]*c
 	}
 	var seen []needs.Observations
 	o := usercheck.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Observations { return seen }}
-	for i, s := range sides {
+	for i, s := range clusters {
 		if s == nil {
 			continue
 		}
@@ -38,25 +38,25 @@ func (k *checker) checkLogins(ctx context.Context, c *config.Config, sides [2]*c
 		}
 	}
 	var err error
-	k.prover, err = usercheck.New(o)
+	k.loginChecker, err = usercheck.New(o)
 	if err != nil {
 		k.add(Fail, "file", "logins", "%v", err)
 	}
-	if k.prover == nil {
+	if k.loginChecker == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+loginTimeout*time.Duration(len(files.Table().All())))
 	defer cancel()
-	results := k.prover.Once(ctx)
-	for i, s := range sides {
+	results := k.loginChecker.Once(ctx)
+	for i, s := range clusters {
 		if s != nil {
 			k.reportLogins(results, epoch.Side(i), c.LoginClusters()[i].Name)
 		}
 	}
 }
 
-// reportLogins adds the findings of checkLogins for one cluster. A refused password is only a warning if the login is not swapped and no
-// client has been observed to use it, because the SASL mechanism was then guessed.
+// reportLogins adds the findings of checkLogins for one cluster. A refused password fails the check if the login is swapped, or if a client
+// has been observed to use the login. Otherwise the refusal is a warning, because the SASL mechanism was a guess.
 func (k *checker) reportLogins(results *needs.LoginReport, side epoch.Side, name string) {
 	report := func(fails bool, state needs.State, explain func(string) (string, string)) {
 		level := Warn

@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network"
 )
 
-// expiryNotice is how long before a certificate authority expires the check begins to warn.
+// expiryNotice is the remaining lifetime of a certificate authority below which the check warns.
 const expiryNotice = 14 * 24 * time.Hour
 
 // checkClientIdentities tests whether a cluster's brokers accept the certificates that the listeners issue for clients (client_identity). s

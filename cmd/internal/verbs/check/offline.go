@@ -40,7 +40,7 @@ func Offline(c *config.Config) []Finding {
 		into.warnIfUnloadable(into.name, err)
 		k.findings = append(k.findings, into.findings...)
 	}
-	if !c.TwoWay() { // otherwise the loop above has checked the source too
+	if !c.TwoWay() { // With mirroring in both directions, the loop above has already checked both clusters.
 		for i := range c.Mirrors {
 			_, _, err := brokerlogin.Source(network.OS{}, c.Mirrors[i].Source)
 			k.warnIfUnloadable(cmp.Or(c.ClusterNames()[0], c.Mirrors[i].Name), err)

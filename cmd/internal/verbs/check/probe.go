@@ -24,8 +24,8 @@ import (
 // probeTopic is a temporary topic that the checks create on the destination for their tests, and delete again.
 const probeTopic = ledger.ProbeTopic
 
-// checkStamps writes one batch to the destination and reads it back. The batch has a stamp, which is a source offset and leader epoch
-// stored in header fields, as in every mirrored batch. Lockstep depends on brokers leaving these fields unchanged.
+// checkStamps checks that the destination's brokers preserve a batch's stamp, on which Lockstep depends. The stamp is the source offset and
+// leader epoch that Lockstep stores in the header of every mirrored batch. The check writes one such batch and reads it back.
 func (k *checker) checkStamps(ctx context.Context, s *checkedCluster, _ brokerlogin.Security) {
 	err := k.probeStamp(ctx, s)
 	if err != nil {
@@ -141,7 +141,8 @@ func readBack(ctx context.Context, s *checkedCluster, t kadm.TopicDetail, offset
 // oneRecord returns a batch with one record, as a client would send it.
 func oneRecord() protocol.Batch {
 	now := time.Now().UnixMilli()
-	body := []byte{0, 0, 0, 1, 10, 'p', 'r', 'o', 'b', 'e', 0} // attributes, time and offset deltas, no key, value, no headers
+	// The record's fields are: attributes, timestamp delta, offset delta, a null key, the value, and no headers.
+	body := []byte{0, 0, 0, 1, 10, 'p', 'r', 'o', 'b', 'e', 0}
 	rec := append(binary.AppendVarint(nil, int64(len(body))), body...)
 	b := kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, FirstTimestamp: now, MaxTimestamp: now,

@@ -68,7 +68,7 @@ func (k *checker) checkSpoolRights(ctx context.Context, s *checkedCluster) {
 	}
 	all, _ := ask.MetadataQuery{All: true, Rights: true}.Send(ctx, s.cl) // other checks report a cluster that doesn't respond
 	for _, t := range all.Topics.Sorted() {
-		l := brokerprobe.Lacking(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
+		l := brokerprobe.MissingRights(t, kmsg.ACLOperationAlter, kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDelete)
 		if l != "" && strings.HasPrefix(t.Topic, prefix) {
 			lacks = append(lacks, l)
 			break
@@ -128,7 +128,7 @@ func (k *checker) checkLedgerTopic(ctx context.Context, s *checkedCluster) error
 			break
 		}
 	}
-	lack := brokerprobe.Lacking(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
+	lack := brokerprobe.MissingRights(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
 	if lack != "" {
 		return fmt.Errorf("%w: it lacks %s on topic %s", kerr.TopicAuthorizationFailed, lack, at.Name)
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// checkDeselected warns about each mirrored topic that the configuration no longer selects. It doesn't use the source, because excluding a
-// topic fails the topic over even while the source is down.
+// checkDeselected warns about each mirrored topic that the configuration no longer selects. Excluding a topic can fail the topic over even
+// while the source is down, so this check works without the source.
 func (k *checker) checkDeselected(ctx context.Context, m *config.Mirror, filter *mirror.TopicFilter, dst *checkedCluster) {
 	ctx, cancel := transit.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -55,10 +55,10 @@ func (k *checker) checkDeselected(ctx context.Context, m *config.Mirror, filter 
 
 var topicName = regexp.MustCompile(`^[A-Za-z0-9._-]+$`)
 
-// checkUnmatchedIncludes adds a finding for each expression in topics.include that matches no topic of the source. It reports whether
-// missing rights are the reason for any of them.
+// checkUnmatchedIncludes adds a finding for each expression in topics.include that matches no topic of the source. It returns true if
+// missing rights explain at least one such expression.
 //
-// A broker that lists all topics omits the topics that the user may not describe. But if a request names such a topic, the broker responds
+// A broker's list of all topics omits the topics that the user may not describe. But if a request names such a topic, the broker responds
 // with an authorisation error, whether or not the topic exists. So a request for one name that the expression could match reveals the
 // missing right.
 func (k *checker) checkUnmatchedIncludes(

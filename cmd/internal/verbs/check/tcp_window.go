@@ -8,12 +8,13 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/network/tcpwindow"
 )
 
-// longRoundTrip is the round-trip time between the clusters from which the brokers' default TCP window is small enough for a warning.
+// longRoundTrip is a threshold for the round-trip time between the clusters. From this time upwards, the brokers' default TCP window is too
+// small, and the check warns.
 const longRoundTrip = 20 * time.Millisecond
 
-// checkTCPWindow warns if the source brokers' send buffers are too small for the round-trip time between the clusters. The check may run at
-// either cluster's site, or at neither. So it measures the round trip to each cluster, and uses the difference, which is a lower bound of
-// the round trip between the clusters.
+// checkTCPWindow warns if the source brokers' send buffers are too small for the round-trip time between the clusters. That time can't be
+// measured directly, because the check may run at either cluster's site, or at neither. So the check measures its own round trip to each
+// cluster. The difference of the two is a lower bound for the round trip between the clusters.
 func (k *checker) checkTCPWindow(ctx context.Context, src, dst *checkedCluster) {
 	if dst == nil {
 		return

@@ -52,12 +52,12 @@ func (k *checker) checkTopics(
 			k.add(Fail, m.Name, "topics", "topic %s can't be used: %v", name, t.Err)
 			continue
 		}
-		if l := brokerprobe.Lacking(t, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs); l != "" {
+		if l := brokerprobe.MissingRights(t, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs); l != "" {
 			bad++
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source: add the ACLs", l, name)
 			continue
 		}
-		l := brokerprobe.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
+		l := brokerprobe.MissingRights(t, kmsg.ACLOperationWrite, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs)
 		if l != "" && k.c.TwoWay() {
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the source, so nothing could be mirrored back: add the ACLs",
 				l, name)
@@ -149,7 +149,7 @@ func (k *checker) checkExistingTopics(ctx context.Context, m *config.Mirror, src
 			continue
 		}
 		found = append(found, name)
-		if l := brokerprobe.Lacking(t, kmsg.ACLOperationWrite, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe); l != "" {
+		if l := brokerprobe.MissingRights(t, kmsg.ACLOperationWrite, kmsg.ACLOperationRead, kmsg.ACLOperationDescribe); l != "" {
 			k.add(Fail, m.Name, "rights", "the user lacks %s on topic %s of the destination: add the ACLs", l, name)
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror"
 )
 
-// checkUnderscoreTopics warns about applications' topics that are treated differently only because their names begin with two underscores.
-// Such a topic may not be mirrored, may not have its ACLs copied, or may not be protected by zero_loss. This follows from defaults, so the
+// checkUnderscoreTopics warns about applications' topics that Lockstep treats differently only because their names begin with two
+// underscores. Such a topic can be left out of mirroring, of the copying of ACLs, or of zero_loss. This follows from defaults, so the
 // configuration's author may be unaware of it.
 func (k *checker) checkUnderscoreTopics(m *config.Mirror, filter *mirror.TopicFilter, all kadm.TopicDetails) {
 	wide := config.DefaultMirror()

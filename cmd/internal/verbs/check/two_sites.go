@@ -83,8 +83,8 @@ func checkerInto(c *config.Config, i int) *checker {
 	return &checker{c: c.MirroringInto(i), name: to, intoFirstCluster: i == 0, nameReplacer: strings.NewReplacer(words...)}
 }
 
-// formatWithNames formats a finding's text, and replaces words such as "the source" with the clusters' names. It replaces them in format
-// and in the arguments that are errors. Other arguments stay unchanged, because they contain the users' own text.
+// formatWithNames formats a finding's text, and replaces words such as "the source" with the clusters' names. The replacement applies to
+// the format string and to arguments that are errors. Other arguments stay unchanged, because they contain the users' own text.
 func (k *checker) formatWithNames(format string, args []any) problem.Text {
 	if k.nameReplacer == nil {
 		return problem.Say(format, args...)
@@ -108,8 +108,8 @@ func (k *checker) wasMirroredFrom(topic string, partition int32, cluster string)
 	return p != nil && p.Record != nil && p.Record.SourceCluster == cluster
 }
 
-// sourceIsCopy reports whether a topic of the source is itself a mirrored copy. The mirror sees such a topic differently from how the
-// source's brokers present it.
+// sourceIsCopy reports whether a topic of the source is itself a mirrored copy. The mirror reads such a topic as Lockstep presents it,
+// which differs from what the source's brokers return.
 func (k *checker) sourceIsCopy(topic string) bool {
 	return k.sourceLedger != nil && k.sourceLedger.Partition(topic, 0) != nil
 }

@@ -29,7 +29,7 @@ func (k *checker) checkDurability(ctx context.Context, m *config.Mirror, src, ds
 		var unclean, alone []string
 		for _, name := range names {
 			t, exists := topics[name]
-			if !exists && s == dst { // The guide has operators run the check before the copy exists, so predict the copy's settings.
+			if !exists && s == dst { // Operators are told to run the check before the copy exists, so predict the copy's settings.
 				t = expectedCopySettings(originals[name], defaults, m.ReplicationFactor, len(s.meta.Brokers))
 			}
 			if t.Unclean {

@@ -20,8 +20,8 @@ const (
 	aborted      = "aborted" // the value of the aborted transaction's records, which no consumer may read
 )
 
-// recordNumber returns the number that the demo's producer has put into a record's header. ours is false for the records that the demo
-// wrote in advance, and for the records of other clients.
+// recordNumber returns the number that the demo's producer has put into a record's header. ours is false for the records with which the
+// demo has seeded the topic, and for the records of other clients.
 func recordNumber(r *kgo.Record) (n int, ours bool) {
 	if len(r.Headers) != 1 || r.Headers[0].Key != numberHeader {
 		return 0, false
@@ -31,7 +31,7 @@ func recordNumber(r *kgo.Record) (n int, ours bool) {
 }
 
 // tally counts the acknowledged records that are missing from the log, and the records that the log contains more than once.
-func tally(receipts []produceAck, log topicRecords) (lost, doubled int, _ error) {
+func tally(acks []produceAck, log topicRecords) (lost, doubled int, _ error) {
 	places := map[int][]produceAck{}
 	for _, r := range slices.Concat(log[:]...) {
 		if n, ours := recordNumber(r); ours {
@@ -43,7 +43,7 @@ func tally(receipts []produceAck, log topicRecords) (lost, doubled int, _ error)
 			return 0, 0, fmt.Errorf("offset %d of partition %d belongs to an aborted transaction", r.Offset, r.Partition)
 		}
 	}
-	for _, r := range receipts {
+	for _, r := range acks {
 		if found := places[r.number]; found == nil {
 			lost++
 		} else if !slices.Contains(found, r) {
@@ -53,12 +53,12 @@ func tally(receipts []produceAck, log topicRecords) (lost, doubled int, _ error)
 	return lost, doubled, nil
 }
 
-// verifyRecords reads the whole topic again through the front. It compares the records with the acknowledgements that the producer has
-// received, and with the records that the consumer has read from either cluster.
+// verifyRecords reads the whole topic again through the front, and compares the records with the producer's acknowledgements. It also
+// compares them with the records that the consumer has read, from whichever cluster.
 func (d *demo) verifyRecords(ctx context.Context) error {
 	c := d.clients
 	c.mu.Lock()
-	receipts := slices.Clone(c.acks)
+	acks := slices.Clone(c.acks)
 	refused := c.produceErr
 	c.mu.Unlock()
 	if refused != nil {
@@ -68,7 +68,7 @@ func (d *demo) verifyRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lost, doubled, err := tally(receipts, log)
+	lost, doubled, err := tally(acks, log)
 	if err != nil {
 		return err
 	}
@@ -82,8 +82,8 @@ func (d *demo) verifyRecords(ctx context.Context) error {
 		s.Doubled = doubled
 	})
 
-	// The demo fails if an acknowledged record is missing. A duplicate is allowed only once the demo has killed the primary
-	// cluster, because the producer then sends records again that may have been mirrored already.
+	// The demo fails if an acknowledged record is missing. Duplicates are allowed only after the demo has killed the primary cluster. The
+	// producer then resends records that may have been mirrored already.
 	if lost > 0 || (doubled > 0 && !d.snapshot().PrimaryDead) {
 		return fmt.Errorf("%d records were lost and %d doubled", lost, doubled)
 	}
@@ -98,7 +98,7 @@ func trimToEndOf(records, want []*kgo.Record) []*kgo.Record {
 	return below(records, want[len(want)-1].Offset+1)
 }
 
-// retry calls try until it succeeds or ctx ends. If ctx ends, retry returns the last error that occurred before the end.
+// retry calls try until try succeeds or ctx ends. If ctx ends, retry returns the last error that try returned before ctx ended.
 func retry(ctx context.Context, try func() error) (last error) {
 	for {
 		err := try()

@@ -41,8 +41,8 @@ type Options struct {
 	// Serve runs a Lockstep instance until ctx ends, and closes ready when the instance can serve clients. c was read from file, and the
 	// instance reloads that file when it changes.
 	Serve func(ctx context.Context, c *config.Config, file string, log io.Writer, ready chan<- struct{}) error
-	// ClientOptions returns the options for a Kafka client that reads one cluster through a proxy, and so gets the offsets that clients
-	// would see. This works whether or not the cluster is in use.
+	// ClientOptions returns the options for a Kafka client that reads one cluster through a proxy. That client gets the same offsets as the
+	// front's clients would, even if the front currently leads to the other cluster.
 	ClientOptions func(ctx context.Context, d config.Destination, patience time.Duration) (opts []kgo.Opt, end func(), err error)
 }
 
@@ -57,8 +57,8 @@ type demo struct {
 	state displayState
 }
 
-// Run runs the demo. It returns an error if a record was changed, moved to another offset or lost, or if a record was duplicated before the
-// primary cluster was killed. When ctx ends, Run finishes the current stage and still verifies the records.
+// Run runs the demo. It returns an error if a record was changed, moved to another offset or lost. A duplicate is an error too, unless the
+// primary cluster has been killed. When ctx ends, Run finishes the current stage and still verifies the records.
 func Run(ctx context.Context, o Options) (err error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()

@@ -55,7 +55,8 @@ type installation struct {
 	dir       string // the folder with the instances' configuration files
 	clusters  [2]*kfake.Cluster
 	instances [2]*instance
-	// clientOpts holds, for each cluster, the options of a client that reads only that cluster and gets the same offsets as at the front.
+	// clientOpts holds client options for each cluster. A client with these options reads only that cluster, and gets the same offsets as
+	// at the front.
 	clientOpts   [2][]kgo.Opt
 	closeProxies []func()
 	api          *admin.Client // a client of the admin API of the standby's instance
@@ -107,8 +108,8 @@ func (s *installation) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// withoutAuthorizer makes a fake cluster respond to DescribeACLs like a cluster without an authorizer. Otherwise kfake would return its
-// list of ACLs, in which Lockstep would find no ACL that grants the clients their rights.
+// withoutAuthorizer makes a fake cluster respond to DescribeACLs like a cluster without an authorizer. Otherwise kfake would list its ACLs,
+// and Lockstep would find none that grants the clients their rights.
 func withoutAuthorizer(c *kfake.Cluster) {
 	c.ControlKey(kmsg.DescribeACLs.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()

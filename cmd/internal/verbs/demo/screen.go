@@ -32,7 +32,7 @@ func styled(style, s string) string { return "\x1b[" + style + "m" + s + "\x1b[0
 
 func width(s string) int { return len([]rune(styleRE.ReplaceAllString(s, ""))) }
 
-// spread returns a line of n columns, with left at its start and right at its end.
+// spread returns a line of n columns that begins with the text left and ends with the text right.
 func spread(n int, left, right string) string {
 	return left + strings.Repeat(" ", max(n-width(left)-width(right), 0)) + right
 }

@@ -17,8 +17,8 @@ import (
 // stepTimeout ends a step of the demo that is stuck. It is long enough for a very busy machine.
 const stepTimeout = 2 * time.Minute
 
-// stage is one of the scripted parts of the demo, such as pausing the mirror or switching the clients. It has a title, the command that is
-// displayed, and a function that carries the stage out and returns a sentence about the result.
+// stage is one of the scripted parts of the demo, such as pausing the mirror or switching the clients. It has a title and a command to
+// display, and a function that runs the stage. The function returns a sentence about the result.
 type stage struct {
 	title, command string
 	endsAt         float64 // when the stage ends, as a fraction of the demo's duration
@@ -39,8 +39,8 @@ func (d *demo) stages() []stage {
 	}
 }
 
-// runStages runs the stages in order, and then verifies the records. When pace ends, runStages skips the remaining stages. It doesn't
-// interrupt the current stage, because the records can be counted only after a complete stage.
+// runStages runs the stages in order, and then verifies the records. When the context pace is cancelled, runStages skips the remaining
+// stages. It doesn't interrupt the current stage, because the records can be counted only after a complete stage.
 func (d *demo) runStages(pace context.Context) error {
 	step := func(do func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(pace), stepTimeout)

@@ -38,8 +38,10 @@ func (s *installation) enableZeroLoss(ctx context.Context) error {
 }
 
 // delayPrimaryFetches delays all of the primary's Fetch responses from now on, so that the mirror lags. It returns between two of the
-// mirror's fetches. Delaying the writes to the standby instead would not demonstrate zero loss, because the standby's instance survives the
-// primary and would still write the records that it has fetched.
+// mirror's fetches.
+//
+// Delaying the writes to the standby instead would not demonstrate zero loss. The standby's instance survives the primary, and would still
+// write the records that it has already fetched.
 func (s *installation) delayPrimaryFetches(ctx context.Context) {
 	c := s.clusters[primary]
 	c.ControlKey(int16(kmsg.Fetch), func(kmsg.Request) (kmsg.Response, error, bool) {

@@ -49,7 +49,8 @@ type Options struct {
 	Source, Proxy []kgo.Opt
 	View          *ledger.View // the in-memory copy of the ledger, which must already be running
 	Writer        *ledger.Writer
-	Journal       *journal.Journal // the zero-loss journal; the drill starts reading it
+	// Journal is the log in which Lockstep stores how far both clusters have each partition under zero_loss. The drill starts reading it.
+	Journal *journal.Journal
 	// Command sends a command to the running Lockstep. It waits for the command to finish, at most until shortly before the context's
 	// deadline.
 	Command func(context.Context, control.Request) (*control.Result, error)
@@ -59,9 +60,10 @@ type Options struct {
 	MaxPartitions int           // the most partitions that all stand-ins together may have
 	Newest        int64         // how many offsets at the end of each real partition are compared
 	StepTimeout   time.Duration // the timeout of each step
-	// Silence is how long the instances wait for the drill to renew its note in the ledger, before they end the drill. See [ledger.Drill].
-	Silence time.Duration
-	// Progress is called after each step. It also gets the commands that the steps' texts have suggested so far.
+	// HeartbeatTimeout is how long the instances wait for the drill to renew its note in the ledger, before they end the drill. See
+	// [ledger.Drill].
+	HeartbeatTimeout time.Duration
+	// Progress is called after each step, with the step's result and all the commands that the results have suggested so far.
 	Progress func(ledger.DrillStep, problem.Commands)
 }
 
@@ -93,11 +95,11 @@ const (
 	stepFailback = "fail back"
 )
 
-// Run runs a drill and stores its result in the ledger. A failed drill also has a result, and causes no error. An error means that the
-// drill could not begin, or that the result could not be stored.
+// Run runs a drill and stores its result in the ledger. If a step fails, the result says so, and Run returns no error. An error means that
+// the drill could not begin, or that the result could not be stored.
 func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 	d := &drill{Options: o, note: ledger.Drill{
-		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, HeartbeatTimeout: o.Silence,
+		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, HeartbeatTimeout: o.HeartbeatTimeout,
 	}}
 	d.standIns = d.note.StandIns()
 	d.group = d.note.Group()
@@ -184,7 +186,8 @@ func (d *drill) runStep(ctx context.Context, s step) {
 	d.Progress(done, d.result.Commands)
 }
 
-// announce stores the drill's note in the ledger. From then on, the instances are responsible for the stand-ins.
+// announce stores a note in the ledger that says that the drill is running. From then on, the instances are responsible for removing the
+// stand-in topics.
 func (d *drill) announce(ctx context.Context) error {
 	d.mu.Lock()
 	d.announced = true // set before the write, because a write that returns an error may still have been stored
@@ -196,9 +199,9 @@ func (d *drill) announce(ctx context.Context) error {
 // heartbeat stores the drill's note in the ledger again and again, to show that the drill is still running. It returns when ctx ends, or
 // with an error when the instances have ended the drill.
 func (d *drill) heartbeat(ctx context.Context) error {
-	for backoff.Sleep(ctx, min(time.Second, d.Silence/4)) {
+	for backoff.Sleep(ctx, min(time.Second, d.HeartbeatTimeout/4)) {
 		if ledger.DrillEndNote.Find(d.View, d.result.ID) != nil {
-			return fmt.Errorf("the instances have ended the drill, because they did not hear from it for %v", d.Silence)
+			return fmt.Errorf("the instances have ended the drill, because they did not hear from it for %v", d.HeartbeatTimeout)
 		}
 		d.mu.Lock()
 		announced := d.announced
@@ -261,7 +264,8 @@ func (d *drill) partitions(topics []string) (out []*ledger.Partition) {
 	return out
 }
 
-// retry calls try until it succeeds or ctx ends. If ctx ends, the returned error includes the last error that try returned before the end.
+// retry calls try until try succeeds or ctx ends. If ctx ends, the returned error includes the last error that try returned before ctx
+// ended.
 func retry(ctx context.Context, try func() error) error {
 	var last error
 	for pauses := backoff.New(10*time.Millisecond, 200*time.Millisecond); ; {

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// expectedLog is what a drill expects one partition of a stand-in topic to contain, based on the records that the drill has written. The
-// drill checks the records and offsets that Lockstep returns against it.
+// expectedLog holds the expected contents of one partition of a drill's stand-in topic, based on the records that the drill has written.
+// The drill uses it to check the records and offsets that Lockstep returns.
 type expectedLog struct {
 	topic              string
 	partition          int32
@@ -69,7 +69,7 @@ func (ls expectedLogs) of(topic string, partition int32) *expectedLog {
 	return &expectedLog{topic: topic, partition: partition, next: -1}
 }
 
-// offsets returns, for each partition, the offset that at selects from its expected log.
+// offsets calls the function at with each partition's expected log, and returns the resulting offsets.
 func (ls expectedLogs) offsets(at func(*expectedLog) int64) (out kadm.Offsets) {
 	for _, l := range ls {
 		out.AddOffset(l.topic, l.partition, at(l), -1)

@@ -24,7 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/late"
 )
 
-// The steps in this file only read, so they may be given real topics.
+// The drill's steps in this file only read, so they are safe to run on real topics.
 
 func (d *drill) check(ctx context.Context) (string, error) {
 	if s := d.View.MirrorSettings(d.Mirror); s != nil && s.Deleted {
@@ -63,8 +63,8 @@ func (d *drill) checkClients(ctx context.Context) error {
 	if d.Problems == nil {
 		return nil
 	}
-	troubles, err := d.Problems(ctx)
-	for _, t := range troubles {
+	problems, err := d.Problems(ctx)
+	for _, t := range problems {
 		if t.Kind == needs.KindUnmet && t.Blocks {
 			err = errors.Join(err, problem.Errorf("%s: %s", t.Cause, t.ToDo()))
 		}
@@ -150,8 +150,8 @@ func (d *drill) measureLoss(ctx context.Context, topics []string) (string, error
 // maxCounted limits how many offsets of a partition are read only to count their records.
 const maxCounted = 10_000
 
-// countCommitted returns an upper bound for the number of committed records in [from, to) on the source. Each offset that it doesn't read
-// is counted as a record. end is the offset after the last record that it has read.
+// countCommitted returns an upper bound for the number of committed records in [from, to) on the source. It may read only a part of the
+// range, and counts each unread offset as a record. end is the offset after the last record that was read.
 func (d *drill) countCommitted(ctx context.Context, topic string, partition int32, from, to int64) (n, end int64) {
 	ctx, cancel := context.WithTimeout(ctx, d.StepTimeout/4)
 	defer cancel()

@@ -19,8 +19,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/problem"
 )
 
-// standInSpec holds the partition count, replication factor and configs that a drill copies from a real topic to create its stand-in topic.
-// The real topic's records are not copied, because other users may have rights on the stand-in.
+// standInSpec holds the partition count, replication factor and configs of a stand-in, the temporary topic on which a drill rehearses a
+// failover. The drill copies these settings from a real topic. It doesn't copy that topic's records, because other users may have rights on
+// the stand-in.
 type standInSpec struct {
 	partitions int32
 	replicas   int16

@@ -26,8 +26,8 @@ import (
 
 const (
 	initialRecords = 10 // how many records are first written to each partition
-	// committedOffset is the offset that the drill's group commits. It lies among the initial records, where a reset of the group's offsets
-	// would not put it.
+	// committedOffset is the offset that the drill's group commits. It lies between the first and the last of the initial records, so a
+	// group whose offsets were reset would be noticed.
 	committedOffset = 4
 )
 
@@ -109,9 +109,9 @@ func (d *drill) commit(ctx context.Context) error {
 		return fmt.Errorf("commit offsets on the source, which needs Read on the groups with the prefix %s: %w", ledger.DrillPrefix, err)
 	}
 	return retry(ctx, func() error {
-		here, err := kadm.NewClient(d.proxy).FetchOffsets(ctx, d.group)
+		onDestination, err := kadm.NewClient(d.proxy).FetchOffsets(ctx, d.group)
 		for _, l := range d.logs {
-			if o, _ := here.Lookup(l.topic, l.partition); err == nil && o.At != committedOffset {
+			if o, _ := onDestination.Lookup(l.topic, l.partition); err == nil && o.At != committedOffset {
 				err = problem.Errorf("the group's offsets have not arrived: %s says what holds groups back",
 					problem.Run("describe --groups"))
 			}
@@ -229,8 +229,8 @@ func (d *drill) readBack(ctx context.Context) (string, error) {
 // failBack mirrors the stand-ins again. It checks that the failback truncates exactly the records that were written to the destination
 // after the failover.
 func (d *drill) failBack(ctx context.Context) (string, error) {
-	// Make the source's log longer than the destination's, which includes the record written after the failover. Otherwise the
-	// destination's old high watermark would look as if the mirror had caught up.
+	// Make the source's log longer than the destination's. The destination has one record that was written after the failover. With a
+	// shorter or equal source, the destination's old high watermark would look as if the mirror had caught up.
 	if err := d.produce(ctx, 2); err != nil {
 		return "", err
 	}

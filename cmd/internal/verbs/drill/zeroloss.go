@@ -12,9 +12,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/zeroloss"
 )
 
-// With zero_loss, the instances store safe offsets for the stand-ins in the zero-loss journal, as they do for protected topics. A safe
-// offset is the offset up to which both clusters have a partition. The drill writes directly to the brokers, so no front holds its
-// acknowledgements back, and the drill waits for the safe offsets itself.
+// A partition's safe offset is the offset up to which both clusters have its records. With zero_loss, the instances store safe offsets in
+// the zero-loss journal, for a drill's stand-ins as for protected topics. The drill writes directly to the brokers, so no front holds its
+// acknowledgements back. Therefore the drill itself waits until the safe offsets have passed its writes.
 
 // protectedWrites is the number of writes for which the drill measures the delay that zero_loss adds.
 const protectedWrites = 21

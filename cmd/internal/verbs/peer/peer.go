@@ -1,5 +1,6 @@
-// Package peer derives the configuration of a peer from the configuration of the first Lockstep, which has the front. A peer is a second
-// Lockstep that is the proxy for a mirror's source. It mirrors in the opposite direction, so that clients can move back.
+// Package peer generates the configuration of a peer. A peer is a second Lockstep that acts as the proxy for a mirror's source. It mirrors
+// in the opposite direction, so that clients can move back. Its configuration is derived from that of the first Lockstep, which has the
+// front.
 package peer
 
 import (
@@ -19,8 +20,9 @@ import (
 // tokenFile is the path of the peer's admin token, if the first Lockstep's configuration has no token file.
 const tokenFile = "/etc/lockstep/token"
 
-// File returns the text of the peer's configuration file, for one mirror of the configuration first. The peer listens at address. Comments
-// in the text say what must change in the first Lockstep's file, and which rights the peer's users need.
+// File returns the text of the configuration file for a peer, a second Lockstep that runs the named mirror in the opposite direction. first
+// is the existing Lockstep's configuration, and the peer listens at address. Comments in the text say what must change in the existing
+// Lockstep's file, and which rights the peer's users need.
 func File(first *config.Config, mirror, address string) (string, error) {
 	names := first.ClusterNames()
 	switch {
@@ -56,8 +58,9 @@ func File(first *config.Config, mirror, address string) (string, error) {
 	return heading(c, address) + string(text) + grantComments(first, c), nil
 }
 
-// derive builds the peer's configuration, in which the source and the destination are exchanged. All ports are shifted by the same amount
-// as the listener's port, so that the two Locksteps can share a machine.
+// derive builds the peer's configuration from the first Lockstep's, with the source and the destination exchanged. The peer's listener has
+// another port than the first Lockstep's. All other ports are shifted by the same difference, so that the two Locksteps can share a
+// machine.
 func derive(first *config.Config, plain config.Listener, m config.Mirror, address string) (*config.Config, error) {
 	host, port := split(address)
 	ip := net.ParseIP(host)
@@ -84,8 +87,8 @@ func derive(first *config.Config, plain config.Listener, m config.Mirror, addres
 	c.Listeners = []config.Listener{own}
 	c.Destination = config.Destination{Bootstrap: m.Source.Bootstrap, TLS: m.Source.TLS, SASL: m.Source.SASL}
 
-	// The peer reads its source through the first Lockstep's listener. The SASL login passes through to the brokers, so it is the
-	// destination's login. TLS ends at the listener.
+	// The peer's source is the first Lockstep's destination, reached through the first Lockstep's listener. The SASL login passes through
+	// to the brokers, so the peer uses the login for that destination. TLS ends at the listener.
 	m.Source = config.Source{
 		Bootstrap: []string{
 			join(cmp.Or(plain.SNI.BootstrapHost, plain.AdvertisedHost, plainHost), cmp.Or(plain.SNI.AdvertisedPort, plainPort)),
@@ -152,7 +155,7 @@ func selfSigned(t config.ListenerTLS) bool {
 }
 
 // grantComments returns YAML comments with the commands that give the peer's users their rights. The commands refer to each cluster by its
-// role in the first Lockstep's configuration, so that they use the same administrator login files as the commands that `lockstep init`
+// role in the first Lockstep's configuration. So they name the same files with administrators' logins as the commands that `lockstep init`
 // prints.
 func grantComments(first, c *config.Config) string {
 	var b strings.Builder

@@ -49,8 +49,8 @@ func subject(c *tls.Config) string {
 // "destination".
 func AdminFile(role string) string { return role + "-admin.properties" }
 
-// Commands returns the kafka-acls.sh command lines that give the grants to the user of the login s. role is the cluster's role, "source" or
-// "destination".
+// Commands returns the kafka-acls.sh command lines that give the grants to the user who logs in with the settings in s. role is the
+// cluster's role, "source" or "destination".
 func Commands(role string, s config.Source, grants []Grant) []string {
 	head := "kafka-acls.sh --bootstrap-server " + problem.QuoteAlone(s.Bootstrap[0])
 	if s.TLS.Enabled || s.SASL.Mechanism != "" {

@@ -29,9 +29,11 @@ func Enforced(ctx context.Context, cl *kgo.Client) (bool, error) {
 	return resp.ErrorCode != kerr.SecurityDisabled.Code, nil
 }
 
-// Missing returns the grants, each reduced to the operations that the client's user is not allowed, or for which the brokers return no
-// information. It queries the brokers for what the user may do. It doesn't read the ACLs, because ACLs don't show the rights of super
-// users. Missing changes nothing on the cluster.
+// Missing returns the grants that the client's user lacks, each reduced to the missing operations. An operation also counts as missing if
+// the brokers return no information about it.
+//
+// Missing queries the brokers for the user's authorised operations. It doesn't read the ACLs, because ACLs don't show the rights of super
+// users. It changes nothing on the cluster.
 func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Grant, _ error) {
 	q := ask.MetadataQuery{Rights: true}
 	for _, g := range grants {
@@ -54,7 +56,8 @@ func Missing(ctx context.Context, cl *kgo.Client, grants []Grant) (missing []Gra
 			onTopic[name] = t.AuthorizedOperations
 		}
 	}
-	onCluster := allowedOperations(meta.AuthorizedOperations) // Metadata contains these only up to Kafka 2.7
+	// A Metadata response contains the authorised operations on the cluster only up to Kafka 2.7.
+	onCluster := allowedOperations(meta.AuthorizedOperations)
 	describe := &kmsg.DescribeClusterRequest{EndpointType: 1, IncludeClusterAuthorizedOperations: true}
 	if resp, err := describe.RequestWith(ctx, broker); err == nil {
 		onCluster = kadm.DecodeACLOperations(resp.ClusterAuthorizedOperations)
@@ -108,7 +111,8 @@ func tryGrant(ctx context.Context, broker *kgo.Broker, g Grant) (allowed bool, e
 		err = brokerprobe.Group(ctx, broker, g.sampleName())
 	}
 
-	// All includes Delete, which is tested by deleting a group. That is safe for a grant on a prefix, because its sample name is made up.
+	// The operation All includes Delete, which is tested by deleting a group. That is safe for a grant on a prefix, because the group's
+	// name is then made up.
 	groupPrefix := g.Kind == Group && g.Prefix
 	if err == nil && groupPrefix && slices.Contains(g.Operations, "All") {
 		var resp *kmsg.DeleteGroupsResponse

@@ -90,7 +90,8 @@ func (p *draft) inspectClusters(ctx context.Context) error {
 	return nil
 }
 
-// describeCluster returns a cluster's entry in the result, including the commands that grant the rights which Lockstep's user is missing.
+// describeCluster returns the description of a cluster for [Result]. The description includes the commands that grant Lockstep's user its
+// missing rights.
 func (p *draft) describeCluster(ctx context.Context, s *clusterInfo) (Cluster, error) {
 	to := p.stagedLogin(s)
 	c := Cluster{Role: s.role, Called: s.displayName(), Brokers: s.brokers, User: rights.User(to)}

@@ -31,7 +31,8 @@ const (
 	certificateName, keyName = "listener.crt", "listener.key"
 )
 
-// hostPort splits the address given in a flag. It fails unless others could connect to that address.
+// hostPort splits a flag's address into host and port. It fails if the host is empty or a wildcard, or if the port is invalid, because
+// clients can't connect to such an address.
 func hostPort(flag, address string) (host string, port int, _ error) {
 	host, text, _ := net.SplitHostPort(address)
 	n, err := strconv.ParseUint(text, 10, 16)

@@ -12,7 +12,8 @@ import (
 // bracketedRE matches the parts of a regular expression in which a comma is legitimate: repetition counts and character classes.
 var bracketedRE = regexp.MustCompile(`\{[^}]*\}|\[[^\]]*\]`)
 
-// selectionNotes returns remarks about the things that the user wants mirrored, but that the new configuration will not mirror.
+// selectionNotes returns remarks for the operator about anything that was requested for mirroring, but that the new configuration will not
+// mirror.
 func (p *draft) selectionNotes() (notes []string) {
 	topics := p.mirror.Topics
 	for _, x := range topics.Include {

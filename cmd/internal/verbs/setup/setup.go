@@ -1,7 +1,9 @@
-// Package setup implements `lockstep init`, which creates a first configuration from the addresses and client or MirrorMaker files that the
-// user already has. It connects to both clusters (clusters.go), chooses the listeners' settings (listeners.go), and reviews the selected
-// topics (selection.go). Then it generates the configuration's text (config_text.go) and the load balancers' configurations (balancer.go),
-// and stores them with the secrets (files.go).
+// Package setup implements `lockstep init`, which creates a first configuration. Its inputs are the clusters' addresses, and existing
+// configuration files of clients or of MirrorMaker.
+//
+// It connects to both clusters (clusters.go), chooses the listeners' settings (listeners.go), and reviews the selected topics
+// (selection.go). Then it generates the configuration's text (config_text.go) and the load balancers' configurations (balancer.go), and
+// stores them with the secrets (files.go).
 package setup
 
 import (
@@ -47,13 +49,14 @@ type Result struct {
 	Clusters [2]Cluster
 	OneWay   bool
 	Sites    []Site // empty without --hosts
-	// Notes are remarks for the operator about settings that were not converted, and about things that need attention.
+	// Notes are remarks for the operator. They name settings in the input files that were not converted, and other things that need
+	// attention.
 	Notes    []string
 	Commands problem.Commands // the commands that Notes suggest
 }
 
-// Cluster describes the source or the destination in the result of `lockstep init`: its brokers, Lockstep's user on it, and the commands
-// that grant that user's missing rights.
+// Cluster describes the source or the destination in the result of `lockstep init`. It lists the cluster's brokers, Lockstep's user, and
+// the commands that grant that user's missing rights.
 type Cluster struct {
 	Role    string
 	Called  string  // the cluster's name for use in a sentence, such as "cluster old"
@@ -63,8 +66,8 @@ type Cluster struct {
 	Commands []string
 }
 
-// clusterInfo holds what `lockstep init` knows about the source or the destination while it builds the configuration: the connection
-// settings from the user's input, and the facts read from the brokers.
+// clusterInfo describes the source or the destination while `lockstep init` builds a configuration. It holds the connection settings from
+// the user's input, and the facts read from the brokers.
 type clusterInfo struct {
 	*clientfile.Cluster
 	role             string
@@ -92,7 +95,7 @@ type draft struct {
 // Protects reports whether the new configuration will have zero_loss.
 func (o Options) Protects() bool { return len(o.ZeroLoss) > 0 || o.ZeroLossTransactions }
 
-// Run writes the configuration. If it fails, it leaves every file as it was.
+// Run generates the configuration and writes its files. It changes no existing file until all checks have passed.
 func Run(ctx context.Context, o Options) (*Result, error) {
 	p, err := newDraft(o)
 	if err != nil {
@@ -238,7 +241,8 @@ func (p *draft) render() (*config.Config, string, error) {
 	m := &p.mirror
 	m.Source = p.src.LoginWithSecretsAt(filepath.Join(p.files.secretsDir, "source-"))
 	m.Topics.OnExclude = config.OnExcludeHold
-	// A migration ends with a detach, and same_offsets can't be enabled after the copy has begun.
+	// A migration ends with a detach, for which same_offsets keeps the offsets. Enable the setting now, because it can't be enabled after
+	// the copy has begun.
 	m.SameOffsets.Enabled = !p.Standby
 	if p.src.hasAuthorizer && p.dst.hasAuthorizer && !p.noACLs { // a switch is refused while the clients' ACLs are missing on the destination
 		m.ACLs.Enabled = true

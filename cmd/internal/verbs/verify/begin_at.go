@@ -41,9 +41,9 @@ func (r *verifier) applyBeginAt(ctx context.Context, parts []*partitionJob) {
 	}
 }
 
-// dropUnbegunTopics returns names without the topics that have a partition whose copy has not begun, and reports those topics as not
-// compared. The proxy responds to requests for such a partition with NOT_LEADER_OR_FOLLOWER. Retrying would not help soon, because a fill
-// can last for hours.
+// dropUnbegunTopics removes a topic from names if the copy of one of its partitions has not begun. It reports the removed topics as not
+// compared, and returns the rest. The proxy responds to requests for such a partition with NOT_LEADER_OR_FOLLOWER. Retrying would not help
+// soon, because a fill can last for hours.
 func (r *verifier) dropUnbegunTopics(ctx context.Context, names []string, topics *ask.Snapshot) []string {
 	refusing := map[string]bool{}
 	for _, k := range topics.Offsets(ctx, logread.HighWatermark, topics.Keys(names...)).Failed() {
@@ -65,20 +65,20 @@ func (r *verifier) dropUnbegunTopics(ctx context.Context, names []string, topics
 	})
 }
 
-// reportSourceOnly reports a topic or a partition that exists only on the source. If the mirror has not begun to copy it yet, the
-// destination is merely lagging. It is then reported as not compared instead of different, unless CaughtUp is set.
+// reportSourceOnly reports a topic or a partition that exists only on the source. Normally that is a difference. But if the mirror has not
+// begun the copy yet, the destination is merely lagging. The outcome is then "not compared", unless CaughtUp is set.
 func (r *verifier) reportSourceOnly(ctx context.Context, d Difference) {
-	young := problem.Say("it is not mirrored yet: Lockstep finds what is new on the source within seconds, so wait and run this again; "+
+	notYetMirrored := problem.Say("it is not mirrored yet: Lockstep finds what is new on the source within seconds, so wait and run this again; "+
 		"if it stays so, %s says why", problem.Run("describe"))
 	view, _ := r.loadLedger(ctx) // without the ledger, the missing topic or partition is reported as a difference
 	unbegun := view != nil && view.Partition(d.Topic, max(d.Partition, 0)) == nil && !failedOver(view, d.Topic)
 	if unbegun && !r.o.CaughtUp {
-		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: young.Words, Commands: young.Commands})
+		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: notYetMirrored.Words, Commands: notYetMirrored.Commands})
 		return
 	}
 	report := PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Different, Difference: &d}
 	if unbegun {
-		d.Detail = report.Commands.Keep(young)
+		d.Detail = report.Commands.Keep(notYetMirrored)
 	}
 	r.add(report)
 }
@@ -89,7 +89,7 @@ func failedOver(view *ledger.View, topic string) bool {
 	return p != nil && p.Record != nil && p.Stopped()
 }
 
-// whyNotBegun returns the reason why the copy of one of a topic's partitions has not begun. It returns an empty text if all copies have
+// whyNotBegun explains why a topic has a partition whose copy has not begun. It returns an empty text if the copies of all partitions have
 // begun, or will begin in a moment.
 func whyNotBegun(view *ledger.View, topic string) (why problem.Text) {
 	view.EachOf(topic, func(p *ledger.Partition) {
@@ -131,9 +131,9 @@ func (r *verifier) readLedger(ctx context.Context) (*ledger.View, error) {
 		return nil, err
 	}
 	if !listed.Topics.Has(ledger.Topic) {
-		// Earlier releases named the ledger __mirror_state, and it may still have that name. But Kafka's own mirroring
-		// (KIP-1279) has an internal topic of the same name. Neither that nor a topic with another number of partitions is a
-		// ledger.
+		// Earlier releases named the ledger __mirror_state, and the ledger may still have that name. But Kafka's own mirroring (KIP-1279)
+		// has an internal topic of the same name. So the topic is not a ledger if it is internal, or if it has the wrong number of
+		// partitions.
 		if former.IsInternal || len(former.Partitions) != ledger.Partitions {
 			return nil, nil
 		}

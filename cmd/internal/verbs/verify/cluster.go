@@ -196,8 +196,8 @@ func (c cleanupConfig) mayHaveDeleted(timestamp int64) bool {
 func (p *partitionJob) deletableOnSource(timestamp int64) bool {
 	src, dst := p.src.configs, p.dst.configs
 	if src.expired(timestamp) {
-		// The source is about to delete the record too. But the missing record is still a difference unless the destination's retention
-		// explains it.
+		// The source is about to delete the record too. So the record may be missing on the destination, but only if the destination's
+		// retention explains that.
 		return dst.mayHaveDeleted(timestamp)
 	}
 	if !src.known || !dst.known {

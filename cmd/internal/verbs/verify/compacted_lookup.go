@@ -53,8 +53,8 @@ func (p *partitionJob) resolveUnmatched(ctx context.Context, t *keyTable) (*Diff
 	return d, nil
 }
 
-// findUnexplained reads the partition again on the cluster lacking. It returns the keys whose newest record is missing on that cluster,
-// although neither compaction nor retention explains it.
+// findUnexplained reads the partition again from one cluster, which the argument lacking names. It returns the keys whose newest record is
+// missing on that cluster, except where compaction or retention explains the absence.
 func (p *partitionJob) findUnexplained(ctx context.Context, t *keyTable, lacking side) ([]unmatchedKey, error) {
 	type seen struct {
 		unmatchedKey

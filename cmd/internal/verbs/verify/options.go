@@ -21,8 +21,8 @@ type Options struct {
 	// selects all topics that are not internal.
 	Match func(topic string, internal bool) bool
 
-	// CaughtUp compares up to the source's last stable offset, so that a lagging destination is reported as different. Otherwise the
-	// comparison stops at the lower of the two clusters' last stable offsets.
+	// CaughtUp makes the comparison run up to the source's last stable offset, so that a lagging destination is reported as different.
+	// Otherwise the comparison stops at the lower of the two clusters' last stable offsets.
 	CaughtUp bool
 	// Newest limits the comparison to this number of offsets at the end of each partition. 0 compares all offsets.
 	Newest int64
@@ -118,8 +118,9 @@ type PartitionReport struct {
 	ByRecord         int64   `json:"batches_compared_by_records"` // counts the destination's batches
 	Epochs           int     `json:"epochs"`
 	// Compacted says that the partition was compared by the last value of each key.
-	Compacted bool  `json:"compacted,omitempty"`
-	OneSided  int64 `json:"one_sided,omitempty"` // records that one cluster's log cleaner has removed, and the other's has not yet
+	Compacted bool `json:"compacted,omitempty"`
+	// OneSided counts the records that log compaction has so far removed on only one of the clusters.
+	OneSided int64 `json:"one_sided,omitempty"`
 	// DestinationAborted counts the batches of transactions that were aborted on the destination. A mirror writes no
 	// such batches.
 	DestinationAborted int64       `json:"destination_aborted,omitempty"`

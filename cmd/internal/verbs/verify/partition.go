@@ -208,7 +208,8 @@ func (p *partitionJob) comparePass(ctx context.Context, keys *keyTable) (epochRa
 	r := p.report
 	srcFrom, dstFrom := r.From, r.From
 	if keys != nil && p.newest == 0 {
-		// Read each log from its own start, so that records which one cluster has deleted are checked by their keys.
+		// In a compacted topic, read each cluster's log from its own start offset. Records that only one cluster has deleted are then
+		// checked by their keys.
 		srcFrom, dstFrom = p.src.start, p.dst.start
 	}
 	src := p.src.c.stream(p.at, srcFrom, min(r.To, p.src.end))
@@ -234,8 +235,9 @@ func (p *partitionJob) comparePass(ctx context.Context, keys *keyTable) (epochRa
 	return c.epochs, d, err
 }
 
-// compareEnds looks for records that the destination has beyond the source's last stable offset. The destination's end offset was read
-// before the source's, so any such record is a difference.
+// compareEnds looks for records that the destination has beyond the source's last stable offset. Any such record is a difference, provided
+// that the source's offset was read after the destination's end offset. With CaughtUp, compareEnds reads the source's offset again to
+// ensure that.
 func (p *partitionJob) compareEnds(ctx context.Context) (*Difference, error) {
 	if p.dst.end > p.src.end && p.caughtUp {
 		// With CaughtUp, the source's end offset was read first instead, so it may be out of date.
@@ -277,9 +279,8 @@ func (p *partitionJob) checkEpochEnds(ctx context.Context, seen epochRanges) (*D
 			case err != nil:
 				return nil, fmt.Errorf("OffsetForLeaderEpoch of the %s: %w", h.c.role, err)
 			case gotEpoch == e.Epoch && end >= e.End:
-				// e is an epoch of the compared records, which lie in [e.First, e.End). gotEpoch and end are the broker's
-				// response. If they don't fit the records, a consumer that validates its position could see a truncation that
-				// never happened.
+				// e is an epoch of the compared records, which lie in [e.First, e.End). gotEpoch and end are the broker's response. If the
+				// response contradicts the records, a consumer that validates its position could detect a truncation that never happened.
 				if last := i+1 == len(seen); last || end <= seen[i+1].First {
 					continue // The epoch ends after its last record, and not beyond the next epoch's first record.
 				}

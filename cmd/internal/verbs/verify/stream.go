@@ -106,8 +106,8 @@ func (s *fetchStream) prefetch(ctx context.Context) {
 const emptyRetryTime = 5 * time.Second
 
 // fetchRetryingEmpty fetches the beginning of [from, to), and accepts an empty response only after retrying for emptyRetryTime. A broker's
-// response is empty if the log cleaner has removed the rest of the log. But the proxy's response is also empty for a short time if records
-// that it has already confirmed must be written to the destination again (H31).
+// response is empty if the log cleaner has removed the rest of the log. But the proxy's response can also be empty for a short time, after
+// the destination's leader epoch has risen. The mirror then has to write some already copied records again (H31).
 func (c *cluster) fetchRetryingEmpty(ctx context.Context, at partkey.Key, from, to int64) fetchResult {
 	for began, pauses := time.Now(), backoff.New(10*time.Millisecond, time.Second); ; {
 		got := c.fetch(ctx, at, from, to)

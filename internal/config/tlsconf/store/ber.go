@@ -94,7 +94,7 @@ func berBody(in *cryptobyte.String, size byte) (body cryptobyte.String, ok bool)
 	return body, ok
 }
 
-// unmarshal reads one value in BER.
+// unmarshal is like asn1.Unmarshal, but for exactly one value in BER. It returns errDamaged for any error.
 func unmarshal(ber []byte, into any) error {
 	der, ok := berToDER(ber)
 	if !ok {

@@ -212,13 +212,13 @@ func pkcs12Key(h hasher, secret, salt []byte, iterations int, purpose byte, size
 	return key[:size], nil
 }
 
-// scheme holds the ASN.1 parameters of password-based encryption (PBES2) or authentication (PBMAC1): the function that derives a key from
-// the password, and the cipher or MAC that uses the key.
-type scheme struct{ Derive, Use pkix.AlgorithmIdentifier }
+// schemeParams holds the ASN.1 parameters of password-based encryption (PBES2) or authentication (PBMAC1) in a key file or a keystore. They
+// specify the function that derives a key from the password, and the cipher or MAC that uses the key.
+type schemeParams struct{ Derive, Use pkix.AlgorithmIdentifier }
 
 // pbes2 decrypts data with the scheme PBES2 (RFC 8018, section 6.2).
 func pbes2(parameters, data []byte, password string) ([]byte, error) {
-	var s scheme
+	var s schemeParams
 	if err := unmarshal(parameters, &s); err != nil {
 		return nil, err
 	}
@@ -238,7 +238,7 @@ func pbes2(parameters, data []byte, password string) ([]byte, error) {
 }
 
 // key derives a key from a password. If size is 0, the key has the size that the scheme's parameters specify.
-func (s scheme) key(password string, size int) ([]byte, error) {
+func (s schemeParams) key(password string, size int) ([]byte, error) {
 	switch s.Derive.Algorithm.String() {
 	case "1.2.840.113549.1.5.12": // PBKDF2
 		var p struct {
@@ -268,11 +268,11 @@ func (s scheme) key(password string, size int) ([]byte, error) {
 			return nil, errDamaged
 		}
 		if size == 0 {
-			// No size is read from scrypt's parameters, so the caller has to give one.
+			// This code takes no key size from scrypt's parameters, so the caller must give the size.
 			return nil, errDamaged
 		}
 		if min(p.N, p.R, p.P) < 1 || float64(p.N)*float64(p.R)*float64(p.P) > maxIterations {
-			// The time that scrypt takes grows with the product of its three parameters, so that is bounded.
+			// The time that scrypt takes grows with the product of N, R and P, so the product is limited.
 			return nil, errDamaged
 		}
 		return scrypt.Key([]byte(password), p.Salt, p.N, p.R, p.P, size)

@@ -65,20 +65,20 @@ func readPKCS12(file []byte, passwords []string) (parsedFile, error) {
 	var signed []byte
 	var parts, bags []typedValue
 	if unmarshal(file, &pfx) != nil || pfx.Safe.Type.String() != oidData {
-		// The file is no PKCS #12 structure, or its content is not of the type "data", which is the only one that is supported.
+		// The file is not in the PKCS12 format, or its content has a type other than "data". Only that type is supported.
 		return parsedFile{}, errDamaged
 	}
 	if unmarshal(pfx.Safe.Value.Bytes, &signed) != nil || unmarshal(signed, &parts) != nil {
 		// The content must be an octet string. The checksum covers that string, and the string contains the list of the store's parts.
 		return parsedFile{}, errDamaged
 	}
-	intact := func() error { return pfx.MAC.check(signed, passwords) }
+	verifyChecksum := func() error { return pfx.MAC.check(signed, passwords) }
 	// If certificates are encrypted, the store's password is needed anyway, so the checksum is checked at once.
 	if slices.ContainsFunc(parts, func(p typedValue) bool { return p.Type.String() == oidEncryptedData }) {
-		if err := intact(); err != nil {
+		if err := verifyChecksum(); err != nil {
 			return parsedFile{}, err
 		}
-		intact = nil
+		verifyChecksum = nil
 	}
 	for _, part := range parts {
 		more, err := bagsIn(part, passwords)
@@ -88,7 +88,7 @@ func readPKCS12(file []byte, passwords []string) (parsedFile, error) {
 		bags = append(bags, more...)
 	}
 	c, err := classifyBags(bags, passwords)
-	c.verifyChecksum = intact
+	c.verifyChecksum = verifyChecksum
 	return c, err
 }
 
@@ -113,7 +113,7 @@ func (m macData) sum(signed []byte, password string, secret []byte) ([]byte, err
 		return pkcs12Key(h, secret, m.Salt, m.Iterations, forMAC, h().Size())
 	}
 	if algorithm.Algorithm.String() == oidPBMAC1 {
-		var s scheme
+		var s schemeParams
 		if err := unmarshal(algorithm.Parameters.FullBytes, &s); err != nil {
 			return nil, err
 		}
@@ -208,7 +208,7 @@ func classifyBags(bags []typedValue, passwords []string) (c parsedFile, _ error)
 	return c, nil
 }
 
-// certificateOf returns the index of a key's own certificate, or -1.
+// certificateOf returns the index in certs of the certificate that belongs to a private key, or -1.
 func certificateOf(key typedValue, open func() (crypto.Signer, error), certs []certBag) int {
 	for _, oids := range [][]string{{oidKeyID, oidAlias}, {oidKeyID}, {oidAlias}} {
 		if i := slices.IndexFunc(certs, func(c certBag) bool {

@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/config/textfile"
 )
 
-// ErrPassword says that something is encrypted with a password that was not given.
+// ErrPassword means that none of the given passwords decrypts a key or a keystore.
 var ErrPassword = errors.New("no password opens it: put its password into a file, on a line of its own, and name that in tls.password_file")
 
 // ErrNoEntry means that a file contains no certificate authority, although the file is neither damaged nor in an unknown format.
@@ -28,7 +28,8 @@ var ErrNoEntry = errors.New("it is empty")
 
 var errDamaged = errors.New("it is damaged, or is no PEM, JKS or PKCS12 file")
 
-// Passwords returns the lines of a password file. The empty password comes last, because a store may have none.
+// Passwords returns the passwords to try, from a file with one password on each line. Each line is tried with and without its surrounding
+// white space. The empty password is tried last, because a store may have no password.
 func Passwords(file []byte) []string {
 	var out []string
 	for line := range strings.Lines(string(textfile.UTF8(file))) {
@@ -80,8 +81,8 @@ func beginsAsASN1(file []byte) bool {
 // Authorities returns the certificates that Java trusts if the file is its truststore. These are the trusted entries and each key's own
 // certificate, but never the issuers in a key's chain.
 //
-// As in Java, entries that are not encrypted can be read without a password. Verifying the checksum would not stop a forger, who could
-// replace the store with a PEM file.
+// As in Java, entries that are not encrypted can be read without a password, and the store's checksum is then not verified. The checksum
+// would not stop a forger, who could replace the whole store with a PEM file.
 func Authorities(file []byte, passwords []string) ([]*x509.Certificate, error) {
 	c, err := read(file, passwords)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 
 // Read is read(2).
 func Read(fd int, p []byte) (int, error) {
-	if raceDetector { // the race detector must observe the write to p
+	if raceDetector { // use an ordinary system call, so that the race detector observes the write to p
 		return syscall.Read(fd, p)
 	}
 	return result(syscall.RawSyscall(syscall.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p))))

@@ -133,7 +133,7 @@ func (p *parser) include(path string, isDir bool) {
 	}
 }
 
-// libDefaults applies the section [libdefaults]. If a setting is repeated, its first value is used. A setting that gokrb5 can't parse keeps
+// libDefaults applies the section "libdefaults". If a setting is repeated, its first value is used. A setting that gokrb5 can't parse keeps
 // its default.
 func (c *Config) libDefaults(settings []setting) {
 	const section = "[libdefaults]\n"
@@ -208,7 +208,7 @@ func (c *Config) addKDCs(realm, list string) {
 	}
 }
 
-// KDCs returns the addresses that the files name for a realm.
+// KDCs returns the addresses of a realm's key distribution centres, as krb5.conf and its included files list them.
 func (c *Config) KDCs(realm string) []string {
 	for _, r := range c.Realms {
 		if r.Realm == realm {
@@ -218,7 +218,7 @@ func (c *Config) KDCs(realm string) []string {
 	return nil
 }
 
-// RealmOf returns the realm to which the section [domain_realm] maps a host, or "". A domain matches with or without its leading dot.
+// RealmOf returns the realm to which the section "domain_realm" maps a host, or "". A domain matches with or without its leading dot.
 func (c *Config) RealmOf(host string) string {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	realm := c.DomainRealm[host]

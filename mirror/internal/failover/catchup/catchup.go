@@ -31,13 +31,13 @@ type Observation struct {
 	Mine     bool      // Mine means that this instance must catch the partition up. The fields below are valid only then.
 	Position int64     // the source offset up to which the partition is mirrored
 	Agreed   bool      // the partition is being mirrored, and the source has confirmed that both logs agree
-	Appended time.Time // the source got its last record no later than this
+	Appended time.Time // the latest time at which the source may have received its last record
 	Failed   bool
 	// Excused means that the partition is being filled, or that the destination is unreachable. The partition could not fail over then
 	// anyway, so it doesn't count as stalled.
 	Excused bool
-	// TransferTime grows while the partition's connections transfer requests and responses. Position doesn't move until such a transfer
-	// ends.
+	// TransferTime is the total time that the partition's connections have spent transferring requests and responses. It shows progress
+	// during a long transfer, while Position doesn't move.
 	TransferTime   time.Duration
 	PermanentError string // why the partition can never catch up, or empty
 	LastError      string
@@ -69,8 +69,8 @@ type Tracker[K comparable] struct {
 
 	parts     map[K]*partition
 	lastWrite time.Time // when the source was last known to be written to
-	reached   time.Time // when every partition had reached its first target
-	lastRound bool      // the grace period for producers is over, and the targets are final
+	reached   time.Time // when every partition had reached the source's end offset of the first round
+	lastRound bool      // the producers' grace period is over, and the offsets to reach are final
 }
 
 // Round processes the results of one round of requests, which were sent to the source at the time now. It reports whether the partitions

@@ -27,15 +27,15 @@ type Pace struct {
 // paceBaseline holds earlier observations of a lagging partition's position and lag. The newest observation is compared with them to
 // compute how fast the partition is catching up.
 type paceBaseline struct {
-	base, next Observation // next becomes the base when it is paceWindow old
-	// behind is the first observation since base that has a backlog. Gain is measured from behind, because the jump from no lag to some lag
-	// doesn't show whether the lag is shrinking.
+	base, next Observation // next replaces base once next is older than paceWindow
+	// behind is the first observation with a lag, at or after base. Gain is measured from this observation, because the jump from no lag to
+	// some lag doesn't show whether the lag is shrinking.
 	behind Observation
-	moved  Observation // the first observation with a backlog at the current position
+	moved  Observation // the first observation that has both a lag and the current position
 }
 
-// ObserveIdle stores the last moment of a period without a backlog, during which the partition may not have been measured. Rates are then
-// computed from that moment.
+// ObserveIdle stores the end of a period in which the partition had no lag. The partition may not have been measured during that period.
+// Later rates are computed from the end of the period.
 func (m *Meter) ObserveIdle(s Observation) {
 	m.caughtUp = s
 	m.baseline = nil

@@ -48,15 +48,15 @@ func (m *Meter) ObserveWatermark(high int64, requestedAt time.Time, position int
 		return
 	}
 	if n > 0 && !requestedAt.After(m.samples[n-1].requestedAt) {
-		return // A response to a request that is at least as new is stored already, and the samples' times must rise.
+		return // The samples' times must rise, so ignore a response whose request is no newer than the last stored sample.
 	}
 
 	for n > 0 && m.samples[n-1].high >= high {
 		n--
 	}
 	m.samples = append(m.samples[:n], watermarkSample{high, requestedAt})
-	if passed := m.newestReached(position); passed > 0 {
-		m.samples = slices.Delete(m.samples, 0, passed)
+	if reached := m.newestReached(position); reached > 0 {
+		m.samples = slices.Delete(m.samples, 0, reached)
 	}
 	if len(m.samples) > maxSamples {
 		m.dropOneSample()
@@ -84,8 +84,8 @@ func (m *Meter) newestReached(offset int64) int {
 	return i - 1
 }
 
-// SafeTime returns a time before which the source acknowledged no record at or above offset. It returns the zero time if no such time is
-// known.
+// SafeTime returns a time up to which all records that the source had acknowledged lie below offset. It returns the zero time if no such
+// time is known.
 func (m *Meter) SafeTime(offset int64) time.Time {
 	if i := m.newestReached(offset); i >= 0 {
 		return m.samples[i].requestedAt

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// quotaMemory is how long a cluster still counts as throttling after a throttle time has ended. It is needed because responses without a
-// throttle time arrive between two throttled responses.
+// quotaMemory is how long a cluster still counts as throttling after a throttle time has ended. It is needed because even a throttling
+// cluster sends some responses without a throttle time.
 const quotaMemory = 15 * time.Second
 
 // Quota remembers whether a cluster's quota has throttled the mirror recently, so that the verdict can give throttling as the cause of a

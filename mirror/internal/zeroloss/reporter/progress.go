@@ -42,7 +42,7 @@ func (r *Reporter) dispatch(ctx context.Context, wg *sync.WaitGroup) {
 // progressOf returns a report of how far a partition is copied, for the zero-loss journal. Fronts hold their clients' responses until such
 // a report includes the records. isNew says that the report is valid, and shows more progress than the journal has.
 func (r *Reporter) progressOf(p *engine.Partition) (m zeroloss.Progress, reach engine.SafeProgress, isNew bool) {
-	reach, ok := p.Reach()
+	reach, ok := p.SafeProgress()
 	k := p.Key()
 	m = zeroloss.Progress{
 		Topic:      k.Topic,
@@ -83,9 +83,9 @@ func (r *Reporter) drainQueue(ctx context.Context, addr string) {
 	}
 }
 
-// writeProgress reports the progress of parts in the journal. It first checks with the broker at addr that each partition's leader epoch is
-// unchanged, because batches that were written under a later epoch are hidden from clients (Z1). It returns the partitions that should be
-// retried at once.
+// writeProgress reports the progress of parts in the journal. It first checks with the destination's broker at addr that each partition's
+// leader epoch is unchanged. Batches that were written under a later epoch are hidden from clients, and must not be reported as copied
+// (Z1). writeProgress returns the partitions that should be retried at once.
 func (r *Reporter) writeProgress(ctx context.Context, addr string, parts partitionSet) (again []*engine.Partition) {
 	var checked []*engine.Partition
 	var reports, confirmed []zeroloss.Progress

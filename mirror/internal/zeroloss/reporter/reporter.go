@@ -87,8 +87,8 @@ func (r *Reporter) Excepts(k partkey.Key) (excepted bool) {
 	return excepted
 }
 
-// requestTimeout limits operations that are retried anyway. It is short, because a partition handles no operator's command while it writes
-// its takeover to the journal.
+// requestTimeout limits operations that are retried anyway. It is short, because operators' commands for a partition wait while the
+// instance announces in the journal that it mirrors the partition.
 const requestTimeout = 2 * time.Second
 
 var errOvertaken = errors.New("another instance has claimed the partition in the journal")
@@ -161,7 +161,7 @@ const (
 // followJournal does the work that the journal's entries require of the mirror, such as comparing copies with the source. While the journal
 // is not being read, followJournal only waits.
 func (r *Reporter) followJournal(ctx context.Context) {
-	var looked int64
+	var handled int64
 	var parts []*engine.Partition
 	for swept := (<-chan struct{})(nil); ctx.Err() == nil; {
 		controlChanged := r.o.Journal.ControlChanged()
@@ -169,13 +169,13 @@ func (r *Reporter) followJournal(ctx context.Context) {
 			ctxsync.Wait(ctx, controlChanged)
 			continue
 		}
-		looked = r.discoverRequested(looked)
+		handled = r.discoverRequested(handled)
 		protecting := false
 		r.o.Journal.Read(func(s *zeroloss.State) { protecting = !s.Settings.None() })
 		r.engine.Workers().SetAnyProtected(protecting)
 		if controlChanged != swept {
-			// The list of partitions is reloaded only after a journal entry, because a partition can't become protected without one, such
-			// as its own takeover.
+			// The list of partitions is reloaded only after a journal entry. A partition becomes protected only through such an entry, for
+			// example when this instance announces that it mirrors the partition.
 			parts = r.engine.All()
 			swept = controlChanged
 		}
@@ -203,8 +203,8 @@ func (r *Reporter) sweep(protected []*engine.Partition) (wanted []*engine.Partit
 }
 
 // discoverRequested makes the mirror search for new partitions, if a front is waiting for a partition that the ledger lacks. The front's
-// clients would otherwise wait until the next regular search. discoverRequested handles the fronts' requests that follow the journal
-// position after, and returns the position up to which it has handled them.
+// clients would otherwise wait until the next regular search. The parameter after is the journal position up to which the fronts' requests
+// are already handled. The result is the new such position.
 func (r *Reporter) discoverRequested(after int64) (at int64) {
 	found := false
 	r.o.Journal.Read(func(s *zeroloss.State) {

@@ -11,8 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 )
 
-// sourceEnd is a partition's high watermark on the source, together with the position that the zero-loss journal had reached before it was
-// read. It is the target that the copy must reach, before a deadline, to count as caught up.
+// sourceEnd is a partition's high watermark on the source, which the copy must reach before a deadline to count as caught up. It also has
+// the position that the zero-loss journal had reached before the high watermark was read.
 type sourceEnd struct {
 	token   uint64
 	at, end int64
@@ -34,9 +34,12 @@ func (r *Reporter) comparedAt(k partkey.Key, reach engine.SafeProgress) int64 {
 	return 0
 }
 
-// readSourceEnds reads the source's end offsets for the wanted partitions, except for those that are still working towards an earlier
-// reading. A copy that reaches such an end in time counts as caught up, and fronts may then begin to hold its responses. readSourceEnds
-// reports whether any of the partitions is being copied.
+// readSourceEnds reads the source's end offsets for the wanted partitions. It skips a partition whose copy is still working towards an end
+// offset that was read earlier. A copy that reaches such an end in time counts as caught up, and fronts may then begin to hold its
+// responses.
+//
+// The result says whether to call again soon. It is true if a usable end offset was read, or if none had to be read and a wanted partition
+// is being copied.
 func (r *Reporter) readSourceEnds(ctx context.Context, wanted []*engine.Partition) (copying bool) {
 	r.mu.Lock()
 	maps.DeleteFunc(r.sourceEnds, func(_ partkey.Key, p sourceEnd) bool { return time.Now().After(p.until) })
@@ -47,7 +50,7 @@ func (r *Reporter) readSourceEnds(ctx context.Context, wanted []*engine.Partitio
 	at := r.o.Journal.Position()
 	before := map[*engine.Partition]engine.SafeProgress{}
 	for _, p := range wanted {
-		reach, ok := p.Reach()
+		reach, ok := p.SafeProgress()
 		reported, _ := r.part(p.Key())
 		if was := pending[p.Key()]; ok && (was.token != reach.Token || was.at <= reported.ComparedAt) {
 			keys = append(keys, p.Key())

@@ -36,13 +36,13 @@ func (r *Reporter) Ended(k partkey.Key) {
 
 // Keeps implements [engine.TxnJournal].
 func (r *Reporter) Keeps(k partkey.Key) func(zeroloss.LoggedTxn, int64) bool {
-	var trusted bool
-	r.o.Journal.Read(func(s *zeroloss.State) { trusted = s.ProtectedAtSeal })
-	if !trusted {
+	var protected bool
+	r.o.Journal.Read(func(s *zeroloss.State) { protected = s.ProtectedAtSeal })
+	if !protected {
 		return nil
 	}
-	return func(run zeroloss.LoggedTxn, end int64) (keeps bool) {
-		r.o.Journal.Read(func(s *zeroloss.State) { keeps = s.Index().Keeps(k, run, end) })
+	return func(txn zeroloss.LoggedTxn, end int64) (keeps bool) {
+		r.o.Journal.Read(func(s *zeroloss.State) { keeps = s.Index().Keeps(k, txn, end) })
 		return keeps
 	}
 }
@@ -81,8 +81,9 @@ func (r *Reporter) releaseEnded(ctx context.Context) {
 // recordAndRelease releases the transactions in w whose outcomes are in the journal, and removes them from w. Usually a front has written
 // the outcome already.
 //
-// Otherwise recordAndRelease writes to the journal up to twice. The first write records the missing outcomes, and reading it back shows
-// which transactions no front has announced. The second write records the outcomes of transactions whose announcement was only read then.
+// Otherwise recordAndRelease writes to the journal up to twice. The first write records the missing outcomes. It also makes this instance
+// read the journal to its end, so a transaction that still has no entry can be released. That read may bring in further entries without an
+// outcome, and the second write records those outcomes.
 func (r *Reporter) recordAndRelease(ctx context.Context, w unreleasedTxns) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -100,37 +101,38 @@ func (r *Reporter) recordAndRelease(ctx context.Context, w unreleasedTxns) {
 }
 
 // releaseDecided releases the transactions in w that need not wait, and removes them from w. It returns the journal entries with the
-// outcomes of the remaining transactions, and whether a write to the journal could release more.
+// outcomes of the remaining transactions, and whether a write to the journal could release more. fresh says that the journal has been read
+// to its end since the transactions' markers were fetched.
 func (r *Reporter) releaseDecided(w unreleasedTxns, fresh bool) (entries []zeroloss.Entry, useful bool) {
 	free := unreleasedTxns{}
 	decides := r.Decides()
 	r.o.Journal.Read(func(s *zeroloss.State) {
 		index := s.Index()
 		recorded := map[zeroloss.Identity]bool{}
-		for k, runs := range w {
+		for k, txns := range w {
 			w[k] = nil
-			for _, run := range runs {
-				ok, step := index.Release(k, run, fresh)
+			for _, txn := range txns {
+				ok, step := index.Release(k, txn, fresh)
 				// ok means that the journal has the outcome, or is known to have no entry for the transaction. While fronts don't record
 				// transactions, there is no outcome to wait for. But once a failover has sealed the journal against new outcomes, only the
 				// outcomes that it already has may be used.
 				if ok || (!decides && s.Sealed == 0) {
-					free[k] = append(free[k], run)
+					free[k] = append(free[k], txn)
 					continue
 				}
-				w[k] = append(w[k], run)
+				w[k] = append(w[k], txn)
 				useful = useful || step == nil || s.Sealed == 0
-				if step != nil && !recorded[run.Identity] {
+				if step != nil && !recorded[txn.Identity] {
 					entries = append(entries, zeroloss.Entry{Step: step})
-					recorded[run.Identity] = true
+					recorded[txn.Identity] = true
 				}
 			}
 		}
 	})
-	maps.DeleteFunc(w, func(_ partkey.Key, runs []zeroloss.LoggedTxn) bool { return len(runs) == 0 })
-	for k, runs := range free {
+	maps.DeleteFunc(w, func(_ partkey.Key, txns []zeroloss.LoggedTxn) bool { return len(txns) == 0 })
+	for k, txns := range free {
 		if p := r.engine.Partition(k.Topic, k.Partition); p != nil {
-			p.Release(runs)
+			p.Release(txns)
 		}
 	}
 	return entries, useful
@@ -140,8 +142,8 @@ func (r *Reporter) releaseDecided(w unreleasedTxns, fresh bool) (entries []zerol
 // its front has died.
 const pendingWait = 500 * time.Millisecond
 
-// PendingGroups returns those of the groups in read whose offsets may come from a transaction that a failover would leave out. The caller
-// must have read the offsets from the source before the call.
+// PendingGroups returns the groups whose offsets may come from a transaction that a failover would leave out. It considers only the groups
+// in read, whose offsets the caller must already have read from the source.
 func (r *Reporter) PendingGroups(ctx context.Context, read []string) (pending map[string]bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -53,7 +53,7 @@ func (e *Sampler) observeHandshake(mechanism string) {
 	}
 }
 
-// LoginNeed returns the need which says that the client must be able to log in with its current login.
+// LoginNeed returns the client's login as a need: a requirement that the other cluster must meet before a switch.
 func (e *Sampler) LoginNeed() needs.Need {
 	return needs.Need{Kind: needs.LogsIn, Login: e.Login, Library: e.sasl.library, Value: e.sasl.anomaly}
 }
@@ -117,13 +117,12 @@ func (s *saslState) wrongNonce(rest string, prefixed bool) bool {
 		// The nonce lacks the client's part or the broker's part.
 		return true
 	}
-	// The nonce is wrong if the client has put its own nonce in front of the broker's once more. A short nonce could repeat by chance, so
-	// it is not checked.
+	// The nonce is wrong if it begins with the client's part twice. A short client's part could repeat by chance, so it is not checked.
 	return len(s.nonce) >= 8 && strings.HasPrefix(rest, s.nonce)
 }
 
 // sanitiseUser limits the length of a user name that an unauthenticated client has sent, and makes the name valid UTF-8. The limit is
-// higher than for a client id, because a shortened user name would match no user's entry and no ACL.
+// higher than for a client id, because a shortened name would match no configured user and no ACL.
 func sanitiseUser(name string) string {
 	const longest = 1024
 	return strings.Clone(strings.ToValidUTF8(name[:min(len(name), longest)], "?"))

@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// refusedKinds returns the kinds of needs that an error code refuses permanently. It returns nil for any other error, which shows that the
-// broker has accepted the request as such.
+// refusedKinds returns the kinds of needs (things that a client relies on) that an error code refuses permanently. It returns nil for any
+// other error, because such an error shows that the broker permits the request.
 func refusedKinds(code int16) []needs.Kind {
 	switch code {
 	case kerr.TopicAuthorizationFailed.Code:
@@ -50,7 +50,7 @@ func refusedKinds(code int16) []needs.Kind {
 type errorCodes struct {
 	// byName has the first error code for each topic or coordinator key. The name "" stands for the whole response.
 	byName  map[string]int16
-	refusal int16 // the first error code that permanently refuses any need
+	refusal int16 // the first error code that is a permanent refusal; see refusedKinds
 }
 
 func (e *Sampler) collectErrorCodes(v reflect.Value, name string, into *errorCodes) {
@@ -70,7 +70,9 @@ func (e *Sampler) collectErrorCodes(v reflect.Value, name string, into *errorCod
 		}
 	}
 	if v.Type() == reflect.TypeFor[kmsg.MetadataResponseTopic]() {
-		return // Skip the partitions' errors. Otherwise a partition without a leader would make the topic look newly created.
+		// Skip the partitions' errors. A partition without a leader has LEADER_NOT_AVAILABLE, which would make the topic look newly
+		// created.
+		return
 	}
 	for _, field := range []string{"Topics", "Partitions", "Coordinators"} {
 		if list := v.FieldByName(field); list.Kind() == reflect.Slice && list.Type().Elem().Kind() == reflect.Struct {
@@ -81,8 +83,9 @@ func (e *Sampler) collectErrorCodes(v reflect.Value, name string, into *errorCod
 	}
 }
 
-// ObserveBrokerResponse reads the broker's response to a pending request, and reports the needs that the broker has accepted. It may be
-// called only if [Sampler.AwaitsResponse] is true. body is nil if the response is too large to be a refusal.
+// ObserveBrokerResponse reads the broker's response to a sampled request, and reports the request's accepted needs (things that the client
+// relies on) to the listener. It may be called only if [Sampler.AwaitsResponse] is true. body is nil if the response is too large to be a
+// refusal.
 func (e *Sampler) ObserveBrokerResponse(key, version int16, corr int32, body []byte) {
 	i := e.findPending(key, corr)
 	if e.pending[i].refused { // the front has sent two requests to the broker for one request of the client
@@ -104,25 +107,25 @@ func (e *Sampler) ObserveBrokerResponse(key, version int16, corr int32, body []b
 	e.acceptLogin()
 	e.Listener.OnNeed(e.versionNeed(q.Request), "")
 	codes := e.codesIn(q, version, body)
-	doubted := pendingRequest{Request: q.Request, refused: true}
+	refusedRequest := pendingRequest{Request: q.Request, refused: true}
 	for _, n := range q.needs {
 		code := codes.forNeed(n)
 		absent := code == kerr.UnknownTopicOrPartition.Code || code == kerr.LeaderNotAvailable.Code || code == kerr.UnknownTopicID.Code
 		switch refused := refusedKinds(code); {
 		case slices.Contains(refused, n.Kind):
-			doubted.needs = append(doubted.needs, n)
+			refusedRequest.needs = append(refusedRequest.needs, n)
 		case refused == nil && n.Kind != needs.Finds && absent == (n.Kind == needs.Creates):
 			e.Listener.OnNeed(n, "")
 		}
 	}
-	if len(doubted.needs) > 0 {
-		e.pending = slices.Insert(e.pending, 0, doubted)
+	if len(refusedRequest.needs) > 0 {
+		e.pending = slices.Insert(e.pending, 0, refusedRequest)
 	}
 }
 
-// ObserveClientResponse reads a response in the form in which the client gets it, and reports the needs that the response refuses. A
-// broker's refusal is not reported earlier, because the front may have caused the refusal itself and hidden it from the client. For
-// example, the front tests the right to write with an empty Produce.
+// ObserveClientResponse reads a response as the client gets it, and reports the refused needs (things that the client relies on) to the
+// listener. A broker's refusal is reported only now, because the front may have caused the refusal itself and hidden it from the client.
+// For example, the front tests the right to write with an empty Produce.
 func (e *Sampler) ObserveClientResponse(key, version int16, corr int32, body ...[]byte) {
 	if e.findPending(key, corr) != 0 || !e.pending[0].refused {
 		return
@@ -195,8 +198,8 @@ func (e *Sampler) versionNeed(r Request) needs.Need {
 	return n
 }
 
-// ObserveClose is called when the broker has closed the connection instead of responding to a request. A broker refuses three things in
-// this way: a client without a login, a bare SASL token, and an API version that the broker doesn't support.
+// ObserveClose is called when the broker has closed the connection instead of responding to a request. A broker closes the connection to
+// refuse a client without a login, a SASL token sent outside SaslAuthenticate, or an unsupported API version.
 func (e *Sampler) ObserveClose(key int16, corr int32) {
 	i := e.findPending(key, corr)
 	switch {

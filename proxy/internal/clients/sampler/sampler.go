@@ -33,8 +33,8 @@ const (
 // Listener receives what a [Sampler] learns about a client connection: when the client has logged in, and which topics, groups and limits
 // the client relies on.
 type Listener interface {
-	// OnNeed is called for each thing that the client relies on. refusal is the broker's error, or empty if the broker has accepted the
-	// need.
+	// OnNeed is called for each need, which is something that the client relies on. refusal is the broker's error, or empty if the broker
+	// has accepted the need.
 	OnNeed(n needs.Need, refusal string)
 	// TopicName returns the name of the topic with the given id, or "" if the id is unknown.
 	TopicName(id [16]byte) string
@@ -51,8 +51,8 @@ type Sampler struct {
 	Listener Listener
 	Login    needs.Login
 	Library  string
-	// SASLOverridesSubject says that the subject of the client's certificate is dropped from Login if the client begins SASL. The subject
-	// no longer matters then, because no broker sees it.
+	// SASLOverridesSubject says that the subject of the client's TLS certificate is dropped from Login if the client begins SASL. The
+	// subject no longer matters then, because no broker sees it.
 	SASLOverridesSubject bool
 
 	sasl            saslState
@@ -76,22 +76,23 @@ type Request struct {
 	NoResponse   bool
 }
 
-// sampleKey is the API key and size of a request that has been sampled. The sampler uses it to skip later requests that probably repeat
-// that request.
+// sampleKey is the API key and size of a request that has been sampled. The sampler skips later requests with the same key and size,
+// because they are probably repetitions.
 type sampleKey struct {
 	key  int16
 	size int32
 }
 
-// pendingRequest is a client's request that the sampler keeps until the response arrives, with the things that the request relies on, such
-// as the right to read a topic. The response shows whether the broker grants them.
+// pendingRequest is a client's request that the sampler keeps until the response arrives. It lists what the request relies on, such as the
+// right to read a topic. The response shows whether the broker grants these things.
 type pendingRequest struct {
 	Request
 	needs   []needs.Need
 	refused bool // refused says that the broker has refused all these needs, and that the client has not received the response yet.
 }
 
-// Reset makes the sampler report the login and all needs again. It is called when the connection moves to another cluster or another front.
+// Reset makes the sampler report the client's login, and everything else that the client relies on, again. It is called when the connection
+// moves to another cluster or another front.
 func (e *Sampler) Reset() {
 	e.loggedIn = false
 	e.periodStart = time.Time{}
@@ -178,8 +179,8 @@ func (e *Sampler) topicName(name string, id [16]byte) string {
 	return name
 }
 
-// addNeeds attaches needs to the current request, to be reported when the response arrives. If the request gets no response, the needs are
-// reported at once, provided that the client is logged in.
+// addNeeds attaches needs (things that the client relies on) to the current request. They are reported to the listener when the response
+// arrives. If the request gets no response, they are reported at once, provided that the client is logged in.
 func (e *Sampler) addNeeds(some ...needs.Need) {
 	if e.current.NoResponse {
 		for _, n := range some {
@@ -205,7 +206,7 @@ func (e *Sampler) AwaitsResponse(key int16, corr int32) bool {
 	return len(e.pending) > 0 && e.findPending(key, corr) >= 0
 }
 
-// roundDown keeps only the four leading bits of n, so that similar sizes share one row in the table of needs.
+// roundDown keeps only the four leading bits of n, so that similar sizes are stored as one value.
 func roundDown(n int) int64 {
 	drop := max(bits.Len(uint(n))-4, 0)
 	return int64(n >> drop << drop)
