@@ -92,7 +92,7 @@ func (k *kafka) append(b kbatch) kbatch {
 	return b
 }
 
-// follow is a follower's round: cut by epochs, then copy.
+// follow is a follower's round: truncate by epochs, then copy.
 func (k *kafka) follow(i int) {
 	if i == k.lead {
 		return

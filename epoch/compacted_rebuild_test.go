@@ -11,9 +11,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
 )
 
-// A compacted partition that is mirrored, cut, built anew beside what is shown,
-// repaired and copied, on a destination with a cleaner that keeps the later
-// record of a key, dead or alive. Each batch is one record.
+// This file models a compacted partition. The partition is mirrored, truncated, rebuilt beside the visible log, repaired and copied. The
+// destination's cleaner keeps the later record of a key, whether hidden or visible. Each batch is one record.
 
 type keyed struct {
 	Batch
@@ -76,7 +75,7 @@ func (w *shadowWorld) srcEnd() int64 {
 // srcChain outlives the records.
 func (w *shadowWorld) srcChain() Chain { return w.chain.Assign(w.e, w.srcEnd()) }
 
-// live are the records that l shows.
+// live returns the records that are visible in l.
 func (w *shadowWorld) live(l *Log) (out []keyed) {
 	if len(l.Spans) == 0 {
 		return nil
@@ -148,7 +147,7 @@ func (w *shadowWorld) mirror() {
 	}
 }
 
-// newOwner goes on behind the last live record, in a new generation.
+// newOwner goes on behind the last visible record, in a new generation.
 func (w *shadowWorld) newOwner() {
 	l := w.b.Work()
 	v := l.Spans[0].VStart
@@ -187,8 +186,8 @@ func (w *shadowWorld) lose(n int) {
 	w.newOwner()
 }
 
-// dirty finds dead records behind live ones of l, with no live copy behind; those
-// from ahead on will get one.
+// dirty finds hidden records that follow visible records of l and are not followed by a visible copy. The records from the offset ahead on
+// will still get a copy.
 func (w *shadowWorld) dirty(l *Log, ahead int64) (copies, foreign bool, lowest int64) {
 	lv := w.live(l)
 	alive := map[int64]bool{}
@@ -248,7 +247,7 @@ func (w *shadowWorld) beside(s ShadowStart, t int64, cut bool) {
 // notice is what an owner does about the tail and the source: one repair.
 func (w *shadowWorld) notice() {
 	l := w.b.Work()
-	// The source's answer to a fetch with the last epoch.
+	// The source's response to a fetch with the last epoch.
 	if e := l.Chain.Truncate(w.pos).Newest(); e >= 0 {
 		at, end := w.srcChain().EndOffsetFor(e, w.srcEnd())
 		if at < e || end < w.pos {
@@ -306,7 +305,7 @@ func (w *shadowWorld) switchOver() {
 	require.True(w.t, cut || w.end >= was, "the end shown falls from %d to %d with the switch", was, w.end)
 }
 
-// top is the end of what is live in the log shown.
+// top returns the end of the visible records in the log that clients see.
 func (w *shadowWorld) top() int64 {
 	if lv := w.live(w.b.Log); len(lv) > 0 {
 		return lv[len(lv)-1].V + 1
@@ -325,7 +324,7 @@ func (w *shadowWorld) stop() {
 			if foreign || !copies {
 				continue
 			}
-			// A batch above the live end was never mirrored, so no copy of it follows.
+			// A batch above the visible end was never mirrored, so no copy of it follows.
 			foreign = x.Stamped && x.V >= w.top()
 		}
 		switch {
@@ -366,8 +365,7 @@ func (w *shadowWorld) stop() {
 	require.Fail(w.t, "the tail does not get clean")
 }
 
-// start mirrors again after a stop, from the same source: the alignment's cut
-// takes nothing.
+// start fails back after a failover, from the same source. The alignment's truncation hides nothing.
 func (w *shadowWorld) start() {
 	if !w.b.Lacks {
 		w.newOwner()
@@ -383,9 +381,8 @@ func ids(xs []keyed) (out []string) {
 	return out
 }
 
-// clean is the cleaner: it is kept off while a shadow is built, and may run
-// whenever the tail is clean (it never reaches the active segment, so not what
-// the next appends follow).
+// clean runs the cleaner. The cleaner is kept off while the log is rebuilt, and may run whenever the tail is clean. It never reaches the
+// active segment, so it leaves the records that the next appends follow.
 func (w *shadowWorld) clean() {
 	if copies, foreign, _ := w.dirty(w.b.Log, MaxVirtualOffset); w.b.Shadow != nil || copies || foreign {
 		return
@@ -407,9 +404,8 @@ func (w *shadowWorld) clean() {
 	}
 }
 
-// neglect is what happens while nobody owns the partition: the cleaner may take
-// live records where the end is not clean, though not the last one, as it leaves
-// the active segment alone.
+// neglect is what happens while nobody owns the partition: the cleaner may take visible records where the end is not clean, though not the
+// last one, as it leaves the active segment alone.
 func (w *shadowWorld) neglect() {
 	before := w.live(w.b.Log)
 	if w.b.Shadow != nil || len(before) == 0 || !rapid.Bool().Draw(w.t, "neglected") {
@@ -526,8 +522,8 @@ func TestShadowHistories(t *testing.T) {
 	})
 }
 
-// H15: what shares the front with the log shown does not take its place with a cut.
-func TestH15SwitchWithACutIsAnew(t *testing.T) {
+// H15: a rebuilt log that shares its beginning with the visible log must not replace that log together with a truncation.
+func TestH15SwitchWithATruncationIsAnew(t *testing.T) {
 	l := &Log{Spans: []Span{{Kind: Mirrored, Gen: 1, PEnd: -1}}, Chain: Chain{{0, 0}}, LastGen: 1}
 	for _, keep := range []bool{true, false} {
 		b, err := Book{Log: l}.Cut(CutTo{T: 4, VEnd: 4, PEnd: 5, PEpoch: 3, Gen: 2})

@@ -52,7 +52,7 @@ func TestLevelKeepsEveryRecordInPlace(t *testing.T) {
 	require.Same(t, l, again)
 }
 
-func TestLevelWithoutAWriteSinceTheStop(t *testing.T) {
+func TestLevelWithoutAWriteSinceTheFailover(t *testing.T) {
 	l, err := filled().Level(1010, nil)
 	require.NoError(t, err)
 	require.Len(t, l.Spans, 2)
@@ -65,9 +65,9 @@ func TestLevelWithoutAWriteSinceTheStop(t *testing.T) {
 	require.ErrorContains(t, err, "write one record")
 }
 
-func TestLevelKeepsCutRecordsDead(t *testing.T) {
+func TestLevelKeepsTruncatedRecordsHidden(t *testing.T) {
 	for _, kind := range []Kind{Mirrored, Native} {
-		// The span had 10 live records when it was closed, and a cut has left 4.
+		// The span had 10 visible records when it was closed, and a truncation has left 4.
 		l := &Log{Spans: []Span{{Kind: kind, Gen: 1, PEnd: 10}, {Kind: Mirrored, Gen: 2, VStart: 4, PStart: 10, PEnd: -1}}, LastGen: 2}
 		l, err := l.OpenAtEnd(End{V: 4, P: 10, LivePEnd: 4}, 1)
 		require.NoError(t, err)

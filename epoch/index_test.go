@@ -10,8 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
 )
 
-// M8: whatever the sparseness, no batch before the answer reaches ts, one at
-// or behind it does, and the maximum is exact, also after a cut.
+// M8: however sparse the index is, no batch before the result reaches ts, and a batch at or after the result does. The maximum is exact,
+// also after a truncation.
 func TestTimeIndexAgainstScan(t *testing.T) {
 	type batch struct{ p, ts int64 }
 	histories.Check(t, func(t *rapid.T) {
@@ -68,8 +68,7 @@ func TestTimeIndexAgainstScan(t *testing.T) {
 	})
 }
 
-// The index stays sorted in both coordinates and within its bound whatever is
-// added, and answers at or below what was asked.
+// The index stays sorted in both coordinates and within its bound whatever is added, and returns an entry at or below the requested one.
 func TestIndexStaysSorted(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(2, 10).Draw(t, "limit")
@@ -100,8 +99,7 @@ func drawChain(t *rapid.T) Chain {
 	return c
 }
 
-// F12: the collapsed look-up without allocation is the collapse and the
-// look-up; and assigning keeps a chain valid.
+// F12: the collapsed look-up without allocation is the collapse and the look-up; and assigning keeps a leader epoch history valid.
 func TestEndOffsetFromIsCollapse(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {
 		l := &Log{Chain: drawChain(t), MaxEpoch: 12}

@@ -77,8 +77,7 @@ func (w *world) forward(lv []dstBatch) {
 	require.Equal(w.t, want, got, "forward view")
 }
 
-// reader reads from any position, by the index, as the proxy does: it must see
-// every live batch from its position on and nothing else.
+// reader reads from any position, by the index, as the proxy does: it must see every visible batch from its position on and nothing else.
 func (w *world) reader() {
 	lv := w.live()
 	if len(lv) == 0 {

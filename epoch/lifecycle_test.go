@@ -487,8 +487,7 @@ type fataler struct{}
 
 func (fataler) Fatalf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
 
-// do: one line an event, the answer is the trace of it with `trace`, else what
-// `show` prints.
+// do runs one event for each line. With `trace` it returns the trace of the events, and otherwise what `show` prints.
 func (s *scenario) do(t *testing.T, d *datadriven.TestData) string {
 	var out []string
 	for _, line := range lines(d.Input) {

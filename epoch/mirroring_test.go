@@ -202,7 +202,7 @@ func (s *side) fetch(src *side) bool {
 	return true
 }
 
-// deliver is the fate of the oldest write in flight.
+// deliver decides the outcome of the oldest write in flight.
 func (s *side) deliver(fate string) bool {
 	o := s.own
 	if o == nil || len(o.inflight) == 0 {

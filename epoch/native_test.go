@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The last mirrored batch has epoch 1, and the stop comes under epoch 3.
+// The last mirrored batch has epoch 1, and the failover comes under epoch 3.
 func TestH4SpanWithoutABatchOfItsOwn(t *testing.T) {
 	mirrored := &Log{Spans: []Span{{Kind: Mirrored, Gen: 1, PEpoch: 1, PEnd: -1}}, Chain: Chain{{0, 0}}}
 	l, err := mirrored.OpenAtEnd(End{V: 100, P: 100, LivePEnd: 100, Leader: 3, Last: 1}, 1000)
@@ -17,7 +17,7 @@ func TestH4SpanWithoutABatchOfItsOwn(t *testing.T) {
 	require.Equal(t, &Repair{P: 95, PEpoch: 4}, l.NativeLost(Chain{{1, 0}, {4, 95}}, 120), "a shorter log")
 	require.Equal(t, &Repair{P: 110, PEpoch: 4}, l.NativeLost(Chain{{1, 0}, {2, 95}, {4, 110}}, 120), "another tail, which stays dead")
 
-	stale := Chain{{1, 0}, {4, 105}} // five more records of epoch 1, which the stop has never seen
+	stale := Chain{{1, 0}, {4, 105}} // five more records of epoch 1, which the failover has never seen
 	require.Nil(t, l.NativeLost(stale, 110))
 	_, verdict := l.Classify(Batch{P: 100, Count: 5, PEpoch: 1})
 	require.Equal(t, DeadEpoch, verdict)
@@ -28,8 +28,8 @@ func TestH4SpanWithoutABatchOfItsOwn(t *testing.T) {
 	require.True(t, l.DeadAfter(0))
 }
 
-// An unclean election has cut into a closed native span, and only markers have come since.
-func TestStopAfterACutIntoANativeSpan(t *testing.T) {
+// An unclean election has truncated a closed native span, and only markers have come since.
+func TestFailoverAfterATruncationIntoANativeSpan(t *testing.T) {
 	l := &Log{Spans: []Span{{Kind: Native, Bump: 1000, PEnd: 2}, {Kind: Mirrored, Gen: 2, VStart: 1, PStart: 2, PEnd: -1}}, LastGen: 2}
 	l, err := l.OpenAtEnd(End{V: 2, P: 2, LivePEnd: 1}, 1)
 	require.NoError(t, err)

@@ -10,10 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
 )
 
-// The model: a source log, the destination's physical log as a slice of
-// batches, and what is live computed by brute force. The owner
-// acts by the package's own decisions; nobody tells it of losses, of late
-// writes or of foreign ones.
+// The model has a source log, the destination's physical log as a slice of batches, and the visible batches computed by brute force. The
+// partition's owner acts only on the package's own decisions. It is not told of losses, of delayed writes or of foreign writes.
 
 type srcBatch struct {
 	v, n  int64
@@ -56,7 +54,7 @@ type world struct {
 	shown    int32
 }
 
-// live by brute force, in the whole history.
+// bruteLive finds the visible batches of the whole history by brute force.
 func bruteLive(l *Log, phys []dstBatch) []dstBatch {
 	var out []dstBatch
 	for si, s := range l.Spans {
@@ -95,7 +93,7 @@ func (w *world) live() []dstBatch {
 	return slices.DeleteFunc(all, func(b dstBatch) bool { return b.P < w.pStart })
 }
 
-// srcEndFor answers OffsetForLeaderEpoch on the source, by looking at its elections.
+// srcEndFor computes the result of OffsetForLeaderEpoch on the source, by looking at its elections.
 func (w *world) srcEndFor(e int32) (int32, int64) {
 	below, above := int32(-1), int64(-1)
 	newest := int32(-1)
@@ -183,7 +181,7 @@ func (w *world) deliver() {
 	case 1: // timed out, may land later
 		w.doubt = true
 		w.zombies = append(w.zombies, b)
-	case 2: // landed, answer lost
+	case 2: // landed, response lost
 		w.land(b)
 		w.doubt = true
 	case 3: // landed twice (sent again by the client library)
@@ -261,7 +259,7 @@ func (w *world) recovered(withCp bool) Recovered {
 	return Recovered{}
 }
 
-// newGen cuts to t at most, never above what the log itself holds (F4d).
+// newGen truncates to t at most, never above what the log itself holds (F4d).
 func (w *world) newGen(t int64) {
 	t = min(t, w.recovered(true).Position)
 	for _, b := range w.live() {

@@ -141,7 +141,7 @@ func (s *scenario) run(t *testing.T, d *datadriven.TestData) string {
 	return s.change(t, d)
 }
 
-// shadow runs what is done to a log that is built beside s.l.
+// shadow runs the commands for a log that is rebuilt beside s.l.
 func (s *scenario) shadow(t *testing.T, d *datadriven.TestData) string {
 	b, err := Book{Log: s.l, Shadow: s.sh}, error(nil)
 	pend := num(d, "pend", 0)

@@ -70,7 +70,7 @@ type lrec struct {
 	kind byte
 }
 
-// live is the virtual log: what the package calls live in the confirmed log.
+// live returns the log that clients see: the records of the confirmed log that the package finds visible.
 func (s *side) live() []lrec {
 	l := s.log()
 	w := l.Walk(l.Spans[0].VStart, true)
@@ -111,7 +111,7 @@ func (s *side) position() int64 {
 	return s.vEnd()
 }
 
-// chain is the joined chain.
+// chain returns the leader epoch history, joined from the ledger's and the leader's.
 func (s *side) chain() Chain { return s.log().Joined(s.k.leader().epochs) }
 
 func (s *side) lead() int32 { return s.log().Shown(s.k.pe) }
@@ -168,7 +168,7 @@ func (s *side) settle() {
 	case s.book.State == StateStopped:
 		// Clients write to the native span.
 	case !s.book.BeforeCut() || s.book.State == StateStopping:
-		return // The open span is mirrored, or a stop is under way.
+		return // The open span is mirrored, or a failover is under way.
 	}
 
 	r := s.book.Log.NativeLost(s.k.leader().epochs, s.k.leader().end())
@@ -451,7 +451,7 @@ func (s *side) stopStep(stale bool) bool {
 			st.Opened = &StopOpened{PEnd: x.PEnd(), PEpoch: x.PEpoch}
 		}
 	case StopLook:
-		if st.Leader != s.k.pe { // the broker refuses the question
+		if st.Leader != s.k.pe { // the broker refuses the request
 			st.Leader = s.k.pe
 			break
 		}
@@ -477,7 +477,7 @@ func (s *side) stopStep(stale bool) bool {
 	return true
 }
 
-// checkBare holds the log of a stop without a batch against the reading, whatever has landed or been elected since.
+// checkBare compares the log of a failover that wrote no batch with the reading, whatever writes or elections have happened since.
 func (s *side) checkBare(st *Stop, l *Log) {
 	o, r := l.Open(), st.Read
 	s.w.stat["bare stop"]++

@@ -22,7 +22,7 @@ type sides struct {
 	uid  int
 	ule  int
 	at   map[int][2]int64 // id → offset, epoch, for ever
-	both map[int]bool     // ids that were live on two sides at once
+	both map[int]bool     // ids that were visible on two sides at once
 	dead map[int]bool     // ids below a moved log start
 	stat map[string]int
 }
@@ -78,7 +78,7 @@ func (w *sides) losses() (n int) {
 	return n
 }
 
-// cut: an alignment takes gone out of s.
+// cut is called when an alignment hides the records gone in s.
 func (w *sides) cut(s *side, gone []lrec) {
 	if w.losses() > 0 || s.own.alStep.Empty || len(w.all) > 2 {
 		return
@@ -97,8 +97,8 @@ func (w *sides) cut(s *side, gone []lrec) {
 	}
 }
 
-// cutByStop: a write that was given up and landed behind the re-read end was
-// live until STOPPED cut it; it was not mirrored.
+// cutByStop handles a write that was given up and landed after the re-read end. The write was visible until the change to STOPPED hid it,
+// and was not mirrored.
 func (w *sides) cutByStop(s *side, was []lrec) {
 	for _, x := range s.live() {
 		was = slices.DeleteFunc(was, func(y lrec) bool { return slices.Equal(x.ids, y.ids) })
@@ -429,6 +429,5 @@ func twoClusters(t *testing.T, loss, move bool) func(*rapid.T) {
 // writes on two clusters of three replicas.
 func TestTwoClusters(t *testing.T) { histories.Check(t, twoClusters(t, true, true)) }
 
-// Without unclean elections: nothing live is cut after an alignment, and
-// nothing mirrored is lost.
+// Without unclean elections, no visible record is truncated after an alignment, and no mirrored record is lost.
 func TestTwoClustersClean(t *testing.T) { histories.Check(t, twoClusters(t, false, true)) }

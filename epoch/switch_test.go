@@ -76,7 +76,7 @@ func (m *switchModel) land(faults bool) {
 	}
 }
 
-// command sends a stop or a start. A start cuts what the other side lacks, and a stop catches up first.
+// command sends a failover or a failback. A failback hides the records that the other side doesn't have, and a failover catches up first.
 func (m *switchModel) command(side epoch.Side, stop bool, mark int64) {
 	s, number := m.sites[side], m.sites[side].command+1
 	if stop {

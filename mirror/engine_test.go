@@ -162,8 +162,7 @@ func TestCheckpointComesAgain(t *testing.T) {
 	})
 }
 
-// cluster is metadata with an error for a topic that the cluster can't answer for
-// now.
+// cluster returns metadata, with an error for a topic that the cluster can't describe at the moment.
 func cluster(ctx context.Context, cl *kgo.Client, topics []string) (*engine.Cluster, error) {
 	c, err := fetchCluster(ctx, cl, topics)
 	if err == nil {

@@ -17,9 +17,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
-// A stop is what one needs when the source is dead: it works with a process
-// that was started since, and for a mirror that is not configured any more.
-func TestStopWithoutSource(t *testing.T) {
+// A failover is needed when the source is dead: it works with a process that was started since, and for a mirror that is not configured any
+// more.
+func TestFailoverWithoutSource(t *testing.T) {
 	t.Parallel()
 	for name, configured := range map[string]bool{"configured": true, "not configured any more": false} {
 		t.Run(name, func(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/engine"
 )
 
-// A cluster that takes connections and never answers is named.
-func TestNoAnswer(t *testing.T) {
+// A cluster that takes connections and never responds is named.
+func TestNoResponse(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		ln, err := t.Host.Listen("tcp", "127.0.0.1:0")

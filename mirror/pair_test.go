@@ -247,8 +247,7 @@ func TestH18SourceWithLedger(t *testing.T) {
 	t.Run("there before", func(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) { testSourceWithLedger(t, false) })
 	})
-	// The question for a ledger may be answered before there is one, and that for
-	// the topics after.
+	// The request for the ledger may get its response before the ledger exists, and the request for the topics afterwards.
 	t.Run("made while the source is asked", func(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) { testSourceWithLedger(t, true) })
 	})
@@ -371,7 +370,7 @@ func TestTopicErrorWords(t *testing.T) {
 	}
 }
 
-// refuse answers all requests of a key.
+// refuse responds to all requests of a key.
 func refuse(c *kfake.Cluster, key kmsg.Key, answer func(kmsg.Request) kmsg.Response) {
 	c.ControlKey(int16(key), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()

@@ -80,7 +80,7 @@ func TestHasRecordsSkipsAbortedTransactions(t *testing.T) {
 	})
 }
 
-// A stop learns of a deletion that is newer than the last periodic comparison.
+// A failover learns of a deletion that is newer than the last periodic comparison.
 func TestRetentionIsComparedOnDemand(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		src, dst := fakeCluster(t, kfake.SeedTopics(1, "t")), fakeCluster(t)

@@ -56,7 +56,7 @@ func namesLedger(q kmsg.Request) bool {
 	})
 }
 
-// atOneTime holds answers to Metadata back until two questions are on their way.
+// atOneTime holds responses to Metadata back until two requests are on their way.
 type atOneTime struct {
 	n    atomic.Int32
 	sent chan struct{}
@@ -164,8 +164,7 @@ func TestLookServesUntilOwned(t *testing.T) {
 	})
 }
 
-// A source broker that is not there any more, and whose address answers nothing,
-// holds up no look at the endpoint.
+// A source broker that is not there any more, and whose address doesn't respond, doesn't delay a check of the endpoint.
 func TestLookGivesUpBrokerThatIsGone(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c := fakeCluster(t)

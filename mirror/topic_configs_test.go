@@ -133,7 +133,7 @@ func (r *configRig) warns(text string) {
 	})
 }
 
-// answerAlter lets the destination answer each change that names a key with a code, without making the change.
+// answerAlter lets the destination respond to each change that names a key with a code, without making the change.
 func (r *configRig) answerAlter(code int16, keys ...string) {
 	r.dst.ControlKey(int16(kmsg.IncrementalAlterConfigs), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		r.dst.KeepControl()
@@ -149,7 +149,7 @@ func (r *configRig) answerAlter(code int16, keys ...string) {
 	})
 }
 
-func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
+func TestAPlannedFailoverCarriesConfigsAndACLs(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newConfigRig(t, 1, 1, "retention.ms=3600000", "segment.ms=5000000")
@@ -174,7 +174,7 @@ func TestAPlannedStopCarriesConfigsAndACLs(t *testing.T) {
 	})
 }
 
-func TestAStopNamesConfigsThatStayBehind(t *testing.T) {
+func TestAFailoverNamesConfigsThatStayBehind(t *testing.T) {
 	for key, text := range map[string]string{
 		"retention.ms":      "topic t differs from its source in retention.ms",
 		"max.message.bytes": "topic t may lack the source's latest configs", // the records need it
@@ -207,7 +207,7 @@ func TestConfigsAfterALostSource(t *testing.T) {
 	})
 }
 
-func TestAStartSetsMirroringsConfigsBeforeItWrites(t *testing.T) {
+func TestAFailbackSetsMirroringsConfigsBeforeItWrites(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newConfigRig(t, 1, 1, "message.timestamp.type=LogAppendTime").start()

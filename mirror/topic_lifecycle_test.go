@@ -202,7 +202,7 @@ func TestFailedOverTopicNeedsNoSource(t *testing.T) {
 	})
 }
 
-func TestGrownTopicStartsWhenTheSourceHasGrown(t *testing.T) {
+func TestGrownTopicFailsBackWhenTheSourceHasGrown(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLifeRig(t, 1, 0)
@@ -300,7 +300,7 @@ func TestTopicDeletedOnTheSourceIsKeptUntilDropped(t *testing.T) {
 	})
 }
 
-func TestKeptTopicIsNotCutByAStart(t *testing.T) {
+func TestKeptTopicIsNotTruncatedByAFailback(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newLifeRig(t, 1, time.Hour)
@@ -360,7 +360,7 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 	}
 }
 
-// order gives an order and waits for its answer.
+// order gives an order and waits for its result.
 func (r *lifeRig) order(o ledger.FailoverOrder) {
 	r.t.Helper()
 	o.Mirror, o.At = "m", time.Now().UTC()

@@ -74,7 +74,7 @@ func refuseSome(t *testing.T, rnd *rand.Rand, k *kmsg.ProduceRequest, q *Produce
 	require.Equal(t, all, gotAll)
 }
 
-func TestProduceAnswers(t *testing.T) {
+func TestProduceResponses(t *testing.T) {
 	for v := int16(0); v <= produceMax; v++ {
 		k := kmsg.NewPtrProduceRequest()
 		k.Version, k.Acks = v, 1
@@ -87,7 +87,7 @@ func TestProduceAnswers(t *testing.T) {
 		}
 		var q ProduceRequest
 		require.NoError(t, q.Decode(v, k.AppendTo(nil)))
-		// a-0, b-0 and b-1 refused; the broker answers a-1, c-0, c-1.
+		// a-0, b-0 and b-1 refused; the broker responds for a-1, c-0, c-1.
 		for _, p := range []*ProducePartition{&q.Topics[0].Partitions[0], &q.Topics[1].Partitions[0], &q.Topics[1].Partitions[1]} {
 			p.Refuse(policyViolation, "mirror m is MIRRORING")
 		}
@@ -181,7 +181,7 @@ func TestProduceGolden(t *testing.T) {
 		require.NoError(t, DecodeBody(v, parts.Append(nil), k))
 		require.Empty(t, k.Topics)
 	}
-	// v9 answer by hand: topic t, partition 2, error 44, offsets −1, no record errors, message "no".
+	// v9 response by hand: topic t, partition 2, error 44, offsets −1, no record errors, message "no".
 	var q ProduceRequest
 	require.NoError(t, q.Decode(9, unhex(t, `00 ffff 000001f4 02 02 74 02 00000002 04 616263 00 00 00`)))
 	q.Topics[0].Partitions[0].Refuse(44, "no")

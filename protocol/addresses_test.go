@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// isTouched: these answers get other addresses; all others stay byte for byte.
+// isTouched: these responses get other addresses; all others stay byte for byte.
 func isTouched(key, v int16) bool {
 	switch key {
 	case KeyMetadata, KeyFindCoordinator, KeyDescribeCluster, KeyShareFetch, KeyShareAcknowledge:
@@ -52,9 +52,8 @@ func TestRewriteAddressesEveryVersion(t *testing.T) {
 	}
 }
 
-// Node −1 without a host is no broker, in every version of every answer: it
-// stays, and nobody is asked for its address. So do the endpoints of Streams
-// applications.
+// Node −1 without a host is no broker, in every version of every response: it stays, and nobody is asked for its address. So do the
+// endpoints of Streams applications.
 func TestNoNodeStays(t *testing.T) {
 	f := func(int32, string, int32) (string, int32, bool) { return "proxy", 1, true }
 	eachVersion(5, func(a API, v int16, _ kmsg.Request, resp kmsg.Response, _ *rand.Rand) {

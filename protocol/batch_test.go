@@ -162,7 +162,7 @@ func TestNextBatch(t *testing.T) {
 	_, _, err = NextBatch(rest)
 	require.ErrorIs(t, err, io.EOF)
 
-	for n := 1; n < len(a); n++ { // a Fetch answer may end anywhere
+	for n := 1; n < len(a); n++ { // a Fetch response may end anywhere
 		_, _, err := NextBatch(a[:n])
 		require.ErrorIs(t, err, ErrPartialBatch, "%d bytes", n)
 	}

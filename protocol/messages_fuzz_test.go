@@ -107,8 +107,7 @@ func FuzzProduceRequest(f *testing.F) {
 	})
 }
 
-// A broker's answer to what is left of a Produce request gets the refused
-// partitions added, or is an error.
+// A broker's response to what is left of a Produce request gets the refused partitions added, or is an error.
 func FuzzProduceAnswer(f *testing.F) {
 	var requests [][]byte
 	var versions []int16
@@ -147,7 +146,7 @@ func FuzzProduceAnswer(f *testing.F) {
 	})
 }
 
-// fuzzKeys: answers with addresses or epochs, by the fuzzer's choice.
+// fuzzKeys: responses with addresses or epochs, by the fuzzer's choice.
 var fuzzKeys = []int16{
 	KeyProduce, KeyFetch, KeyMetadata, KeyFindCoordinator, KeyDescribeCluster,
 	KeyDescribeTopicPartitions, KeyShareFetch, KeyShareAcknowledge,

@@ -80,7 +80,7 @@ func TestMoveEndsLongPollsW9(t *testing.T) {
 		c.hearsEndOfFetch(2)
 		c.hears(3, "destination")
 
-		r.src.release() // the source's late answers reach nobody
+		r.src.release() // the source's late responses reach nobody
 		c.send(produceFrame(4, 1))
 		c.hears(4, "destination")
 	})

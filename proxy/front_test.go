@@ -22,7 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// slowBroker answers with its name. It takes a request with the correlation id slow only after release.
+// slowBroker responds with its name. It takes a request with the correlation id slow only after release.
 type slowBroker struct {
 	addr    string
 	release func()
@@ -84,7 +84,7 @@ func openFront(t testing.TB) (*frontRig, *rawClient) {
 	return r, r.client("source")
 }
 
-// client returns a connection that the named broker has answered.
+// client returns a connection on which the named broker has responded.
 func (r *frontRig) client(broker string) *rawClient {
 	c := dialRaw(r.t, r.p)
 	c.send(request(keyHeartbeat, 0, 1, nil, nil))
@@ -242,7 +242,7 @@ func TestHeldFetchLetsACommitPass(t *testing.T) {
 	})
 }
 
-// A front that is cut off doesn't hear the decision. Its offsets would be lower than those that another front has told since.
+// A front that is cut off doesn't learn of the decision. Its offsets would be lower than those that another front has sent since.
 func TestAShutFrontTellsNoOffset(t *testing.T) {
 	for _, key := range []kmsg.Key{kmsg.ListOffsets, kmsg.OffsetFetch, kmsg.OffsetForLeaderEpoch} {
 		bubble.Sub(t, key.Name(), func(t *bubble.T) {
@@ -320,7 +320,7 @@ func TestMoveWarnsOfLostAcks0W9(t *testing.T) {
 	})
 }
 
-func TestMoveResetsAConnectionWithoutAnswersW9(t *testing.T) {
+func TestMoveResetsAConnectionWithoutResponsesW9(t *testing.T) {
 	proxytest.LeakCheck(t)
 	r, _ := openFront(t)
 	c := dialRaw(t, r.p)
@@ -331,7 +331,7 @@ func TestMoveResetsAConnectionWithoutAnswersW9(t *testing.T) {
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 }
 
-func TestDropCountsUnreadAnswersW3(t *testing.T) {
+func TestDropCountsUnreadResponsesW3(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, c := openFront(t)
 		r.sendSlow(c, slices.Concat(produceFrame(slow, 1), produceFrame(2, 1)))
@@ -345,7 +345,7 @@ func TestDropCountsUnreadAnswersW3(t *testing.T) {
 	})
 }
 
-func TestSetSourceLosesNoAnswer(t *testing.T) {
+func TestSetSourceLosesNoResponse(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, c := openFront(t)
 		r.sendSlow(c, produceFrame(slow, 1))

@@ -20,7 +20,7 @@ import (
 
 const throttleTime = 10 * time.Second
 
-// quotaBroker answers each Produce at once. If it throttles, it then reads nothing from that connection, as Kafka does.
+// quotaBroker responds to each Produce at once. If it throttles, it then reads nothing from that connection, as Kafka does.
 type quotaBroker struct {
 	addr      string
 	throttles atomic.Bool
@@ -77,7 +77,7 @@ func throttlingFront(t testing.TB, version int16, rules *waves.Rules) *quotaRig 
 	return r
 }
 
-// produce sends requests without waiting for answers.
+// produce sends requests without waiting for responses.
 func (r *quotaRig) produce(corrs ...int32) {
 	q := kmsg.ProduceRequest{Version: r.version, Acks: -1, Topics: []kmsg.ProduceRequestTopic{{Topic: "logs"}}}
 	var frames []byte
@@ -185,7 +185,7 @@ func TestSettleWaitsOnlyForWhatMayMoveW30(t *testing.T) {
 	}
 }
 
-func TestThrottleOfAnAnswerWithAddresses(t *testing.T) {
+func TestThrottleOfAResponseWithAddresses(t *testing.T) {
 	for _, millis := range []int32{0, 250} {
 		answer := kmsg.ProduceResponse{Version: 12, ThrottleMillis: millis, Brokers: []kmsg.ProduceResponseBroker{{Host: "b", Port: 9092}}}
 		require.Equal(t, time.Duration(millis)*time.Millisecond, throttleOf(12, answer.AppendTo(nil)))

@@ -87,8 +87,8 @@ func reads(key kmsg.Key, kind string) bool {
 	return strings.Contains(key.Name(), "Describe")
 }
 
-// converse plays the broker until the client has its answer. It returns the requests that reached the broker, except for
-// the guard's own look-ups, which learn that the ledger's topic has ownID, or doesn't exist if they ask by name.
+// converse plays the broker until the client has its response. It returns the requests that reached the broker, except for the guard's own
+// look-ups, which learn that the ledger's topic has ownID, or doesn't exist if they ask by name.
 func converse(t *testing.T, h requestHandler, req kmsg.Request, cuts []byte) (sent [][]byte, answer kmsg.Response) {
 	s, client, broker := memSession(t, h)
 	s.route.topology.snap.Store(&topoSnap{})

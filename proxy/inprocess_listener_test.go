@@ -47,7 +47,7 @@ func TestTheCopyOfProtectedPartitionsWaitsForNoMemory(t *testing.T) {
 	answered(backlog)
 }
 
-// The mirror stops reading when its own memory is used up. The rest of the answer must then stay in the broker's socket.
+// The mirror stops reading when its own memory is used up. The rest of the response must then stay in the broker's socket.
 func TestTheProxyDoesNotReadAheadForItsOwnClient(t *testing.T) {
 	proxytest.LeakCheck(t)
 	const size = 16 << 20

@@ -44,7 +44,7 @@ func rawMechanisms() map[string][]rawTurn {
 		"AWS_MSK_IAM":   {{[]byte(`{"version":"2020_10_22"}`), []byte(`{"version":"2020_10_22","request-id":"x"}`)}},
 		"GSSAPI":        {{gssInitial(0x0100), gssInitial(0x0200)}, {empty, v2}, {v2, nil}},
 		"GSSAPI/short":  {{gssInitial(0x0100), v2}, {v2, nil}},   // no mutual authentication
-		"GSSAPI/answer": {{gssInitial(0x0100), v2}, {v2, empty}}, // brokers that answer the last token
+		"GSSAPI/answer": {{gssInitial(0x0100), v2}, {v2, empty}}, // brokers that respond to the last token
 		"GSSAPI/1964":   {{gssInitial(0x0100), gssInitial(0x0201)}, {gssInitial(0x0201), nil}},
 		"GSSAPI/long":   {{gssInitial(0x0100), gssInitial(0x0200)}, {gssInitial(0x0300), gssInitial(0x0200)}, {empty, v2}, {v2, nil}},
 	}
@@ -75,9 +75,8 @@ func metadataAnswer() []byte {
 
 var metadataBody = []byte{0xff, 0xff, 0xff, 0xff}
 
-// PX-065: SaslHandshake v0 and bare tokens, of every mechanism, byte for byte,
-// then requests, whose answers are rewritten as ever; cut anywhere, and with the
-// client running ahead.
+// PX-065: SaslHandshake v0 and bare tokens, of every mechanism, byte for byte, then requests, whose responses are rewritten as ever; split
+// anywhere, and with the client running ahead.
 func TestRawSASL(t *testing.T) {
 	for mechanism, turns := range rawMechanisms() {
 		for _, cuts := range [][]byte{nil, {0}, {1}, {2}, {4}, {0, 7}, {200}} {
@@ -155,7 +154,7 @@ func TestRawSASLRefused(t *testing.T) {
 	require.Equal(t, 1, closedFor(s.p, ReasonBrokerEOF))
 }
 
-// What could make an answer with addresses pass as a token, and what is no token.
+// What could make a response with addresses pass as a token, and what is no token.
 func TestRawSASLHostile(t *testing.T) {
 	meta := request(protocol.KeyMetadata, 1, 9, nil, metadataBody)
 	for name, tc := range map[string]struct {

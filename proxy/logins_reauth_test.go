@@ -115,10 +115,9 @@ func TestSessionAsLongAsTheToken(t *testing.T) {
 	eventually(t, "closed", func() bool { return p.open.Load() == 0 })
 }
 
-// PX-061, PX-067 (KIP-368): a client authenticates anew on its live connection,
-// again and again, any mechanism's bytes passing untouched, while the handshake
-// waits behind requests that Lockstep answers itself and that ask the broker
-// several times: none of these questions gets between handshake and token.
+// PX-061, PX-067 (KIP-368): a client authenticates anew on its live connection, again and again, any mechanism's bytes passing untouched,
+// while the handshake waits behind requests that Lockstep handles itself and that query the broker several times: none of these queries
+// gets between handshake and token.
 func TestReauthentication(t *testing.T) {
 	proxytest.LeakCheck(t)
 	const lifetime = 3 + 2 + 1
@@ -153,7 +152,7 @@ func TestReauthentication(t *testing.T) {
 			all = append(all, request(keyHeartbeat, 0, i*10+2, nil, []byte("a"))...)
 			all = append(all, request(protocol.KeyListOffsets, 1, i*10+3, nil, []byte("b"))...) // three at the broker
 			all = append(all, request(keyHeartbeat, 0, i*10+4, nil, []byte("c"))...)
-			all = append(all, request(protocol.KeyProduce, 3, i*10+5, nil, []byte{0xff, 0xff, 0, 0})...) // no answer
+			all = append(all, request(protocol.KeyProduce, 3, i*10+5, nil, []byte{0xff, 0xff, 0, 0})...) // no response
 		}
 		go func() { _, _ = c.Write(all) }()
 		for i := range int32(rounds) {

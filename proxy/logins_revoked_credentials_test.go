@@ -32,7 +32,7 @@ func (r *swapRig) follow(t *bubble.T) (write func(name, text string)) {
 	}
 }
 
-// endsAtOnce is for a connection that owes no answer.
+// endsAtOnce is for a connection on which no response is outstanding.
 func (c *rawClient) endsAtOnce() {
 	c.t.Helper()
 	began := time.Now()
@@ -95,7 +95,7 @@ func TestAnEntryThatComesBackKeepsNoConnectionOfAnotherPassword(t *testing.T) {
 	})
 }
 
-func TestOpenRequestsAreAnsweredUntilTheDrainTimeout(t *testing.T) {
+func TestOpenRequestsGetResponsesUntilTheDrainTimeout(t *testing.T) {
 	for name, lasts := range map[string]time.Duration{"soon": time.Second, "never": time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			slow := &stubHandler{key: protocol.KeyProduce, do: func(x virtual.Exchange) { x.After(lasts, x.Forward) }}

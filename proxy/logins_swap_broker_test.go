@@ -108,7 +108,7 @@ func TestBrokersRefusalIsNotPassedOn(t *testing.T) {
 	})
 }
 
-// hangingFront has the user "hangs", whose token endpoint for the source counts its requests and never answers.
+// hangingFront has the user "hangs", whose token endpoint for the source counts its requests and never responds.
 func hangingFront(t *bubble.T, asked *atomic.Int64) *swapRig {
 	return tokenFront(t, func(c net.Conn) {
 		asked.Add(1)

@@ -102,7 +102,7 @@ func TestNothingReachesTheBrokerBeforeTheProofW14(t *testing.T) {
 	})
 }
 
-// Whatever a client sends, cut anywhere: the broker gets nothing but ApiVersions, unless the password is in it.
+// Whatever a client sends, split anywhere: the broker gets nothing but ApiVersions, unless the password is in it.
 func FuzzSwappedLogin(f *testing.F) {
 	for _, frames := range unprovenClients() {
 		f.Add(slices.Concat(bytes.ReplaceAll(frames, []byte("secret-"), []byte("public-")), produceFrame(2, 0)), uint8(6))

@@ -29,7 +29,7 @@ import (
 
 const sessionLife = 6 * time.Second
 
-// strictBroker keeps Kafka's rules for SASL sessions, and answers any other request with the name of the user.
+// strictBroker keeps Kafka's rules for SASL sessions, and responds to any other request with the name of the user.
 type strictBroker struct {
 	addr string
 	mu   sync.Mutex

@@ -57,7 +57,7 @@ func loginsOf(user, secret, scopes string) []sasl.Mechanism {
 	}
 }
 
-// A trial gets the answer that the client itself gets from the other cluster, with framed tokens and with bare ones.
+// A trial gets the response that the client itself gets from the other cluster, with framed tokens and with bare ones.
 func TestTrialsOfLoginsAgreeWithKafka(t *testing.T) {
 	from, to := kafkaWithUsers(t, "old"), kafkaWithUsers(t, "new")
 	users := map[string][]sasl.Mechanism{"both": loginsOf("both", "old new", `"old","new"`), "one": loginsOf("one", "old", `"old"`)}

@@ -81,9 +81,8 @@ func TestMirrorOverKfake(t *testing.T) {
 	readMirrorWithFranz(t, cluster.ListenAddrs())
 }
 
-// franz-go through the whole proxy: it reads exactly what is live, with the
-// source's offsets and epochs, in both isolation levels and from anywhere; its
-// lag tools agree; it is told at once that it may not write.
+// franz-go through the whole proxy: it reads exactly the visible records, with the source's offsets and epochs, in both isolation levels
+// and from anywhere; its lag tools agree; it is told at once that it may not write.
 func readMirrorWithFranz(t *testing.T, seeds []string) {
 	t.Helper()
 	p, h := mirrorOver(t, seeds, func(h *proxytest.History) {

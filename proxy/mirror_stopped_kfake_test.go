@@ -21,9 +21,8 @@ func TestStoppedOverKfake(t *testing.T) {
 	writeStoppedWithFranz(t, cluster.ListenAddrs(), nil)
 }
 
-// writeStoppedWithFranz: offsets that producers are told are those that readers
-// see, right behind what was mirrored; transactions begin, commit, abort and
-// carry consumed offsets; nothing that was cut comes back.
+// writeStoppedWithFranz: offsets that producers are told are those that readers see, right behind what was mirrored; transactions begin,
+// commit, abort and carry consumed offsets; nothing that was truncated comes back.
 func writeStoppedWithFranz(t *testing.T, seeds []string, others func(ctx context.Context, addr string, kept []int64, lmo int64) []int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*testPatience)

@@ -15,10 +15,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// PX-095: a connection that is older than its share of limits.MaxAge is closed
-// between two requests: what is under way is answered first, what is idle ends at
-// once, and no request is left without its answer. One that always has something
-// under way begins no further request after limits.DrainTimeout.
+// PX-095: a connection that is older than its share of limits.MaxAge is closed between two requests: a request under way gets its response
+// first, what is idle ends at once, and no request is left without its response. One that always has something under way begins no further
+// request after limits.DrainTimeout.
 func TestMaxAge(t *testing.T) {
 	proxytest.LeakCheck(t)
 	asked, answer := make(chan struct{}, 100), make(chan struct{})
@@ -57,7 +56,7 @@ func TestMaxAge(t *testing.T) {
 	require.Equal(t, 2, look(func(s *session) bool { return s.closeWhenIdle }), "only the idle one ends")
 	require.Equal(t, 1, closedFor(p, ReasonMaxAge))
 
-	// A request begun before the answer to the last one keeps the session.
+	// A request begun before the response to the last one keeps the session.
 	busy.send(request(keyHeartbeat, 0, 3, nil, nil))
 	eventually(t, "the broker's turn", func() bool { return count(p, func(s *session) bool { return s.inflight.len() == 2 }) == 1 })
 	answer <- struct{}{}
@@ -178,8 +177,7 @@ func TestMaxAgeSpreadsClients(t *testing.T) {
 	require.Positive(t, closedFor(first, ReasonMaxAge))
 }
 
-// beatUntilClosed asks again and again until the connection ends, which it may
-// only do in place of an answer's first byte.
+// beatUntilClosed sends requests again and again until the connection ends, which it may only do in place of a response's first byte.
 func beatUntilClosed(addr string, stop chan struct{}) error {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {

@@ -22,9 +22,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// A client that always has one more large request under way, or one more large
-// answer, holds the room of one or two, not of all that it has ever sent: others
-// would wait for ever.
+// A client that always has one more large request under way, or one more large response, holds the room of one or two, not of all that it
+// has ever sent: others would wait for ever.
 func TestMemoryOfPipelines(t *testing.T) {
 	const size, n = 300 << 10, 40
 	large := make([]byte, size)
@@ -80,8 +79,8 @@ func TestMemoryOfPipelines(t *testing.T) {
 	}
 }
 
-// The same for large answers that are rewritten, which come without a gap.
-func TestMemoryOfPipelinedAnswers(t *testing.T) {
+// The same for large responses that are rewritten, which come without a gap.
+func TestMemoryOfPipelinedResponses(t *testing.T) {
 	proxytest.LeakCheck(t)
 	const n = 40
 	meta := kmsg.NewPtrMetadataResponse()
@@ -150,7 +149,7 @@ func TestMemoryClaimIsNotMissed(t *testing.T) {
 	require.Zero(t, b.waiting.Load())
 }
 
-// A claim that is given up lets those behind it go on.
+// A request for memory that is given up lets those behind it go on.
 func TestMemoryClaimGivenUp(t *testing.T) {
 	b := &memoryBudget{streamedBytes: func() int64 { return 0 }, limit: func() int64 { return 200 }}
 	b.force(90)
@@ -347,9 +346,8 @@ func TestIdleSessionKeepsNoBuffer(t *testing.T) {
 	}
 }
 
-// A TLS broker's last answer isn't lost when it has to wait for room, and the
-// broker closes behind it.
-func TestTLSBrokerClosesWhileAnswerWaits(t *testing.T) {
+// A TLS broker's last response isn't lost when it has to wait for room, and the broker closes behind it.
+func TestTLSBrokerClosesWhileResponseWaits(t *testing.T) {
 	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	const size = 90 << 10
@@ -419,10 +417,9 @@ func onLoop(p *Proxy, log *slog.Logger) (s *session, client, broker *memConn, ru
 	return s, client, broker, run
 }
 
-// A broker that ends behind an answer that waits for room: the answer is
-// delivered, then the session ends, and the log says why. (What TLS delivers
-// together may end so; where the socket was cut is in TestTLSBrokerClosesWhileAnswerWaits.)
-func TestBrokerEndsBehindWaitingAnswer(t *testing.T) {
+// A broker that ends behind a response that waits for room: the response is delivered, then the session ends, and the log says why. (What
+// TLS delivers together may end so; where the socket was cut is in TestTLSBrokerClosesWhileResponseWaits.)
+func TestBrokerEndsBehindWaitingResponse(t *testing.T) {
 	for name, end := range map[string]error{"in order": io.EOF, "broken": errors.New("cut by a test")} {
 		t.Run(name, func(t *testing.T) {
 			proxytest.LeakCheck(t)

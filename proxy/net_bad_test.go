@@ -65,8 +65,7 @@ func TestBadClients(t *testing.T) {
 	}
 }
 
-// Answers that nobody asked for, out of order or nonsense: the client is never
-// given them.
+// Responses that nobody asked for, out of order or nonsense: the client is never given them.
 func TestBadBroker(t *testing.T) {
 	proxytest.LeakCheck(t)
 	for name, sends := range map[string][]byte{
@@ -107,7 +106,7 @@ func TestBadBroker(t *testing.T) {
 	})
 }
 
-// ApiVersions of a version from the future is answered the v0 way, in order.
+// ApiVersions of a version from the future gets a v0 response, in order.
 func TestUnknownApiVersions(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
@@ -131,7 +130,7 @@ func TestLimits(t *testing.T) {
 	proxytest.LeakCheck(t)
 	broker := scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
 		if h.CorrelationID == 99 {
-			return nil // never answered
+			return nil // never gets a response
 		}
 		return sumAnswer(h, f)
 	}))

@@ -54,7 +54,7 @@ func TestW37ABalancersClientMayTryAgain(t *testing.T) {
 		})
 	}
 
-	// Whenever the balancer closes from now on, the client has a part of an answer.
+	// Whenever the balancer closes from now on, the client has a part of a response.
 	t.Run("the broker is silent", func(t *testing.T) {
 		silent := scriptedBroker(t, func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
 		c := dialRaw(t, testProxy(t, silent, func(o *Options) { o.Listeners[0].ProxyProtocol = ProxyAllowed }))

@@ -59,10 +59,8 @@ func plainRelay(tb testing.TB, broker string, splice bool) (addr string) {
 	return ln.Addr().String()
 }
 
-// BenchmarkPassThrough: requests of one size, pipelined, each with a short
-// answer, through Lockstep and through plain relays. Compare MB/s; allocs are
-// of the whole process, per frame (the benchmark's own client and broker make
-// none).
+// BenchmarkPassThrough: requests of one size, pipelined, each with a short response, through Lockstep and through plain relays. Compare
+// MB/s; allocs are of the whole process, per frame (the benchmark's own client and broker make none).
 func BenchmarkPassThrough(b *testing.B) {
 	for _, size := range []int{200, 10_000, 1 << 20} {
 		for _, way := range []string{"lockstep", "lockstep-front", "lockstep-watch", "lockstep-tls", "relay", "splice"} {

@@ -13,8 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// On SIGTERM: nobody new is accepted, open requests are answered, new ones are
-// not begun, idle connections are closed.
+// On SIGTERM: nobody new is accepted, open requests get their responses, new ones are not begun, idle connections are closed.
 func TestDrain(t *testing.T) {
 	proxytest.LeakCheck(t)
 	got := make(chan struct{})
@@ -131,7 +130,7 @@ func TestDrainOfEarlyStates(t *testing.T) {
 	for round := range 20 {
 		opts := testOptions(broker)
 		opts.Limits.DrainTimeout = 200 * time.Millisecond
-		if round%2 == 1 { // the broker never answers the dial
+		if round%2 == 1 { // the broker never responds to the dial
 			opts.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 				<-ctx.Done()
 				return nil, ctx.Err()
@@ -197,8 +196,7 @@ func TestDrainDelayAndEarlyEnd(t *testing.T) {
 	}
 }
 
-// A client with max_in_flight unanswered requests is read no further, and goes
-// on when they are answered.
+// A client with max_in_flight outstanding requests is read no further, and continues when the responses have come.
 func TestMaxInFlight(t *testing.T) {
 	proxytest.LeakCheck(t)
 	const most, all = 5, 50

@@ -26,14 +26,14 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew")
 
-// apiCall is one request and its answer as they stand on the wire, sizes included.
+// apiCall is one request and its response as they stand on the wire, sizes included.
 type apiCall struct {
 	api             protocol.API
 	version         int16
 	variant         int
-	request, answer []byte // answer nil: none
+	request, answer []byte // response nil: none
 	resp            kmsg.Response
-	headerTags      bool // unknown tagged fields in the answer's header
+	headerTags      bool // unknown tagged fields in the response's header
 }
 
 const apiVariants = 6
@@ -148,9 +148,8 @@ func (c apiCall) namesBrokers() bool {
 	return string(want.AppendTo(nil)) != string(c.resp.AppendTo(nil))
 }
 
-// shown is what the client must get for the broker's answer, by kmsg, and not by
-// the code under test. exact false: nodes and filler at its end are compared by
-// their meaning.
+// shown is what the client must get for the broker's response, by kmsg, and not by the code under test. exact false: nodes and filler at
+// its end are compared by their meaning.
 func (c apiCall) shown(advertise protocol.AddressFunc) (want kmsg.Response, exact bool) {
 	want = kmsg.ResponseForKey(c.api.Key)
 	want.SetVersion(c.version)
@@ -199,12 +198,10 @@ func mapBrokers(v reflect.Value, f protocol.AddressFunc) {
 	}
 }
 
-// PX-017, PX-021, PX-023, PX-025, PX-055, PX-113: every request and answer that
-// kmsg knows, of every API and version, with null and empty arrays, unknown
-// tagged fields at every level and any correlation id, through the proxy and back:
-// both ends get the same bytes, except for the brokers' addresses and for
-// ApiVersions. Those are golden too, in testdata. Once without a mirror topic, once
-// with one that none of the requests names, so that handlers decode and pass.
+// PX-017, PX-021, PX-023, PX-025, PX-055, PX-113: every request and response that kmsg knows, of every API and version, with null and empty
+// arrays, unknown tagged fields at every level and any correlation id, through the proxy and back: both ends get the same bytes, except for
+// the brokers' addresses and for ApiVersions. Those are golden too, in testdata. Once without a mirror topic, once with one that none of
+// the requests names, so that handlers decode and pass.
 func TestEveryAPI(t *testing.T) {
 	proxytest.LeakCheck(t)
 	golden := map[string]string{}
@@ -314,8 +311,8 @@ func TestEveryAPI(t *testing.T) {
 	}
 }
 
-// PX-017, PX-019: the versions around the reviewed ranges are never guessed; but
-// ApiVersions, where they are answered the v0 way, with the range (PX-001).
+// PX-017, PX-019: the versions around the reviewed ranges are never guessed; but ApiVersions, where they get a v0 response, with the range
+// (PX-001).
 func TestVersionsAround(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
@@ -352,7 +349,7 @@ func (c apiCall) compare(t *testing.T, name string, got []byte, advertise protoc
 	require.Equal(t, hex.EncodeToString(want.AppendTo(nil)), hex.EncodeToString(read.AppendTo(nil)), "%s: all but the end", name)
 }
 
-// nodes takes the node endpoints out of an answer, and what may be filler.
+// nodes takes the node endpoints out of a response, and what may be filler.
 func nodes(resp kmsg.Response) (out []string) {
 	switch r := resp.(type) {
 	case *kmsg.FetchResponse:

@@ -30,8 +30,8 @@ func (h *stubHandler) NeedsHandler(_ protocol.RequestHeader, frame []byte) bool 
 func (h *stubHandler) Handle(x virtual.Exchange)                               { h.do(x) }
 func (h *stubHandler) RewriteResponse(_, _ int16, body []byte) ([]byte, error) { return body, nil }
 
-// A handled request starts when what is before it is answered, asks in order on
-// the same connection as the client, and what is behind it waits.
+// A handled request starts when the requests before it have their responses. Its handler sends its own requests in order, on the same
+// connection as the client's, and later requests wait.
 func TestExchangeOrder(t *testing.T) {
 	proxytest.LeakCheck(t)
 	var order []int32 // of the broker, one connection
@@ -82,7 +82,7 @@ func TestExchangeOrder(t *testing.T) {
 	require.Equal(t, []string{"me", "me", "me", "me", "me", "me"}, clients)
 }
 
-// Forwarded requests: changed or not, with their answer or without one.
+// Forwarded requests: changed or not, with their response or without one.
 func TestExchangeForward(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, f []byte) []byte {
@@ -129,13 +129,12 @@ func TestExchangeForward(t *testing.T) {
 	}
 }
 
-// A frame that doesn't concern the handler isn't held up: it is at the broker
-// while the answer before it is still out.
+// A frame that doesn't concern the handler isn't held up: it is at the broker while the response before it is still out.
 func TestExchangeLetsOthersPipeline(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		var frames [][]byte
-		for range 3 { // answered only when all three are here
+		for range 3 { // the responses are sent only when all three requests are here
 			f, err := readFrame(c)
 			if err != nil {
 				return
@@ -217,7 +216,7 @@ func TestExchangeEnds(t *testing.T) {
 	eventually(t, "the handler hears of it", func() bool { return over.Load() == 2 })
 }
 
-// Clients whose answers wait don't get more of them made.
+// Clients whose responses wait don't get more of them made.
 func TestExchangeRespectsBacklog(t *testing.T) {
 	proxytest.LeakCheck(t)
 	body := make([]byte, 1<<20)
@@ -246,7 +245,7 @@ func TestExchangeRespectsBacklog(t *testing.T) {
 	require.LessOrEqual(t, peak, bound(p)+int64(len(body)))
 }
 
-// An exchange that asks often and gives answers back holds one of them at a time.
+// An exchange that sends many requests and gives responses back holds one of them at a time.
 func TestExchangeReleases(t *testing.T) {
 	proxytest.LeakCheck(t)
 	answer := make([]byte, 256<<10)

@@ -160,9 +160,9 @@ func TestOldAndNewBrokers(t *testing.T) {
 	}
 }
 
-// PX-047: the broker answers the second request first. Nothing is put in order
-// by guessing: neither answer is passed on, the connection ends.
-func TestAnswersOutOfOrder(t *testing.T) {
+// PX-047: the broker responds to the second request first. Nothing is put in order by guessing: neither response is passed on, the
+// connection ends.
+func TestResponsesOutOfOrder(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
 		var corrs []int32
@@ -229,7 +229,7 @@ func TestClientsUseAnyCorrelationID(t *testing.T) {
 // client to begin anew passes, in Metadata v13's own field.
 func TestMetadataOddities(t *testing.T) {
 	proxytest.LeakCheck(t)
-	b, _ := proxytest.Mirroring(t) // bump 10, newest epoch of the chain 7
+	b, _ := proxytest.Mirroring(t) // the proxy adds 10 to the leader epoch; the history's newest epoch is 7
 	handler := liveHandlers(b)
 	answer := func(version int16, epoch int32, code int16) []byte {
 		r := kmsg.NewPtrMetadataResponse()
@@ -268,9 +268,8 @@ func TestMetadataOddities(t *testing.T) {
 	}
 }
 
-// PX-079: the cluster id that clients see is the destination's own, in every
-// answer that has one, and a live client whose address leads to another cluster
-// from one moment to the next (a failover by DNS) goes on there.
+// PX-079: the cluster id that clients see is the destination's own, in every response that has one, and a running client whose address
+// leads to another cluster from one moment to the next (a failover by DNS) goes on there.
 func TestClusterIDIsTheDestinations(t *testing.T) {
 	proxytest.LeakCheck(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testPatience)

@@ -76,8 +76,8 @@ func feed(s *session, c *memConn, b, cuts []byte) {
 	}
 }
 
-// Whatever a client sends, cut anywhere: no panic, what reaches the broker is a
-// prefix of it when nothing is handled, and nothing stays counted as held.
+// Whatever a client sends, split anywhere: no panic, what reaches the broker is a prefix of it when nothing is handled, and nothing stays
+// counted as buffered.
 func FuzzClientBytes(f *testing.F) {
 	ok := request(keyHeartbeat, 0, 1, nil, []byte("abc"))
 	f.Add(append(bytes.Clone(ok), request(protocol.KeyProduce, 9, 2, []byte("c"), []byte{0, 0, 0, 1, 2})...), []byte{3, 0, 7}, false)
@@ -91,7 +91,7 @@ func FuzzClientBytes(f *testing.F) {
 		}
 		s, client, broker := memSession(t, h)
 		feed(s, client, b, cuts)
-		if len(client.out) == 0 { // no ApiVersions was answered here
+		if len(client.out) == 0 { // the proxy has sent no ApiVersions response of its own
 			require.True(t, bytes.HasPrefix(b, broker.out), "the broker got something else")
 		}
 		s.close(ReasonClientEOF, nil)
@@ -101,8 +101,7 @@ func FuzzClientBytes(f *testing.F) {
 	})
 }
 
-// Whatever a broker answers, cut anywhere: no panic, and nothing stays counted as
-// held.
+// Whatever a broker responds, split anywhere: no panic, and nothing stays counted as buffered.
 func FuzzBrokerBytes(f *testing.F) {
 	fetch := kmsg.NewPtrFetchResponse()
 	fetch.SetVersion(16)
@@ -127,8 +126,8 @@ func FuzzBrokerBytes(f *testing.F) {
 	})
 }
 
-// A client in raw SASL mode, and a broker that answers anything: no panic, what
-// the broker gets is what the client sent, and nothing stays held.
+// A client in raw SASL mode, and a broker that responds with anything: no panic, what the broker gets is what the client sent, and nothing
+// stays buffered.
 func FuzzRawSASL(f *testing.F) {
 	i := uint8(0)
 	for mechanism, turns := range rawMechanisms() {

@@ -126,8 +126,8 @@ func scriptedBroker[C net.Conn](t testing.TB, script func(c C)) (addr string) {
 	return ln.Addr().String()
 }
 
-// serveFrames answers each frame with what answer returns (after the
-// correlation id; nil: no answer) until the connection ends.
+// serveFrames responds to each frame until the connection ends. The function answer returns the part of the response after the correlation
+// id, or nil for no response.
 func serveFrames(answer func(h protocol.RequestHeader, frame []byte) []byte) func(c net.Conn) {
 	return func(c net.Conn) {
 		r := bufio.NewReaderSize(c, 64<<10)
@@ -154,8 +154,7 @@ func answerFrame(corr int32, body []byte) []byte {
 	return append(b, body...)
 }
 
-// sumAnswer answers with the request's CRC and length, or nothing to an acks=0
-// produce.
+// sumAnswer responds with the request's CRC and length, or not at all to an acks=0 produce.
 func sumAnswer(h protocol.RequestHeader, frame []byte) []byte {
 	if h.Key == protocol.KeyProduce {
 		api, _ := protocol.LookupAPI(h.Key)
@@ -217,7 +216,7 @@ func (c *rawClient) send(b []byte) {
 	require.NoError(c.t, err)
 }
 
-// answer reads the next answer.
+// answer reads the next response.
 func (c *rawClient) answer() (corr int32, body []byte) {
 	c.t.Helper()
 	frame, err := readFrame(c.r)

@@ -19,10 +19,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// A peer that asks for new keys (TLS 1.3) is answered at once, on its own
-// connection, though nothing else is to be sent. crypto/tls can't ask, so the
-// record is made by hand.
-func TestTLSKeyUpdateIsAnswered(t *testing.T) {
+// A peer that asks for new keys (TLS 1.3) gets a response at once, on its own connection, though nothing else is to be sent. crypto/tls
+// can't ask, so the record is made by hand.
+func TestTLSKeyUpdateGetsAResponse(t *testing.T) {
 	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), func(o *Options) {

@@ -98,7 +98,7 @@ func TestKfakeProduceConsume(t *testing.T) {
 	require.NoError(t, p.Ready())
 }
 
-// acks=0 through the proxy, followed by something with an answer.
+// acks=0 through the proxy, followed by something with a response.
 func TestKfakeAcks0(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p, _ := kfakeProxy(t)

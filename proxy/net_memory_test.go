@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// hugeAnswers answers each request with size bytes, which cost the test nothing.
+// hugeAnswers responds to each request with size bytes, which cost the test nothing.
 func hugeAnswers(size, sendBuffer int) func(c net.Conn) {
 	body := make([]byte, 1<<20)
 	pattern(body, 0)
@@ -56,7 +56,7 @@ func heapInUse() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// asksWhole makes each request of the handled key one whole answer of the broker.
+// asksWhole makes each request of the handled key one whole response of the broker.
 func asksWhole() *stubHandler {
 	return &stubHandler{key: protocol.KeyListOffsets, do: func(x virtual.Exchange) {
 		x.SendFrame(keyHeartbeat, 0, nil, func(body []byte, err error) {
@@ -69,9 +69,8 @@ func asksWhole() *stubHandler {
 
 func TestMemoryBound(t *testing.T) { memoryBound(t, 125, 8_000_000, 32<<20) }
 
-// memoryBound has clients fetch large answers and not read them. What is held for them stays below limits.proxy_memory,
-// whether their answers pass or have to be whole. All that comes on top are floorBytes and a chunk for each connection,
-// and one read for each loop.
+// memoryBound has clients fetch large responses and not read them. What is buffered for them stays below limits.proxy_memory, whether their
+// responses pass or have to be whole. All that comes on top are floorBytes and a chunk for each connection, and one read for each loop.
 func memoryBound(t *testing.T, clients, answer, limit int) {
 	for name, key := range map[string]int16{"passing": keyHeartbeat, "both": -1} {
 		t.Run(name, func(t *testing.T) {
@@ -158,9 +157,8 @@ func outlast(t *testing.T, p *Proxy, stuck []*rawClient, insisting *sync.WaitGro
 	<-done
 }
 
-// Those that don't take their answers hold nobody up for ever: they are closed
-// when others wait for the memory. What others get is complete, and everything
-// is given back.
+// Those that don't take their responses hold nobody up for ever: they are closed when others wait for the memory. What others get is
+// complete, and everything is given back.
 func TestMemoryIsSharedOut(t *testing.T) {
 	proxytest.LeakCheck(t)
 	const answer, limit, stuck, readers = 8 << 20, 64 << 20, 20, 10
@@ -201,8 +199,7 @@ func TestMemoryIsSharedOut(t *testing.T) {
 	require.Zero(t, p.pool.streamedBytes())
 }
 
-// Large requests that are handled wait for room as answers do: one that was
-// announced and doesn't come is closed, the others go through.
+// Large requests that are handled wait for room as responses do: one that was announced and doesn't come is closed, the others go through.
 func TestMemoryOfRequests(t *testing.T) {
 	proxytest.LeakCheck(t)
 	const size = 8 << 20

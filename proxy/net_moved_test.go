@@ -43,9 +43,8 @@ func (h *movingHandler) RewriteResponse(key, version int16, body []byte) ([]byte
 	return body, nil
 }
 
-// A Fetch that waits at the broker while its topic becomes a mirror topic was
-// asked with physical offsets: its answer never reaches the client (M3). Of
-// other topics it does.
+// A Fetch that waits at the broker while its topic becomes a mirror topic was sent with physical offsets: its response never reaches the
+// client (M3). Of other topics it does.
 func TestFetchUnderWayWhenTopicsMove(t *testing.T) {
 	proxytest.LeakCheck(t)
 	answer := func(topic string) []byte {
@@ -84,8 +83,7 @@ func TestFetchUnderWayWhenTopicsMove(t *testing.T) {
 	}
 }
 
-// The same when only the start of the answer's head was here before the topic
-// became one.
+// The same when only the start of the response's head was here before the topic became one.
 func TestFetchHeadHereWhenTopicsMove(t *testing.T) {
 	proxytest.LeakCheck(t)
 	for _, version := range []int16{11, 12} {

@@ -20,18 +20,17 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// spoilt says what the broker sends in place of an answer (a frame with its
-// size), and whether it then closes.
+// spoilt says what the broker sends in place of a response (a frame with its size), and whether it then closes.
 type spoilt func(answer []byte) (send []byte, then error)
 
-// simServer is the handlers' simulated broker behind a real socket. Of a client
-// whose id says "spoil N" the Nth answer after ApiVersions is spoilt.
+// simServer is the handlers' simulated broker behind a real socket. Of a client whose id says "spoil N" the Nth response after ApiVersions
+// is spoilt.
 type simServer struct {
 	t     *testing.T
 	mu    sync.Mutex
 	sim   *proxytest.Broker
 	spoil atomic.Pointer[spoilt]
-	hit   atomic.Int64 // answers that were spoilt
+	hit   atomic.Int64 // responses that were spoilt
 }
 
 func (s *simServer) serve(c *net.TCPConn) {
@@ -91,8 +90,7 @@ func (s *simServer) answer(req kmsg.Request) kmsg.Response {
 	return s.sim.Respond(req)
 }
 
-// healthy runs one client that asks all the time and gets the same answers;
-// stop says how often.
+// healthy runs one client that sends requests all the time and gets the same responses; stop says how often.
 func healthy(t *testing.T, p *Proxy) (stop func() int) {
 	c := dialRaw(t, p)
 	require.NoError(t, c.SetDeadline(time.Time{}))
@@ -147,12 +145,12 @@ func healthy(t *testing.T, p *Proxy) (stop func() int) {
 
 var errCut = errors.New("cut")
 
-// nonsense are the ways in which a broker's answer can be spoilt.
+// nonsense are the ways in which a broker's response can be spoilt.
 func nonsense(rnd *rand.Rand) spoilt {
 	return func(a []byte) ([]byte, error) {
 		body := a[min(len(a), 8):]
 		switch rnd.IntN(10) {
-		case 0: // cut, with the size of what is left
+		case 0: // cut short, with the size of what is left
 			a = a[:8+rnd.IntN(len(body)+1)]
 			protocol.AppendFrameSize(a[:0], len(a)-4)
 		case 1: // nothing behind the header
@@ -177,7 +175,7 @@ func nonsense(rnd *rand.Rand) spoilt {
 		case 7: // more than there should be
 			a = append(a, make([]byte, 1+rnd.IntN(50))...)
 			protocol.AppendFrameSize(a[:0], len(a)-4)
-		case 8: // another's answer (PX-047)
+		case 8: // another request's response (PX-047)
 			a[7]++
 		case 9: // ends anywhere
 			return a[:rnd.IntN(len(a))], errCut
@@ -186,10 +184,8 @@ func nonsense(rnd *rand.Rand) spoilt {
 	}
 }
 
-// A broker that answers nonsense to what Lockstep asks it for a handled request,
-// or ends in the middle of an answer: the client gets an answer or the end of its
-// connection, for the right reason; nothing panics, hangs or leaks, and another
-// client doesn't notice.
+// A broker that responds with nonsense to Lockstep's own request for a handled request, or ends in the middle of a response: the client
+// gets a response or the end of its connection, for the right reason; nothing panics, hangs or leaks, and another client doesn't notice.
 func TestNonsenseToHandlers(t *testing.T) {
 	proxytest.LeakCheck(t)
 	rounds := 8
@@ -255,10 +251,9 @@ func TestNonsenseToHandlers(t *testing.T) {
 	}
 }
 
-// A broker that closes at each byte of an answer that Lockstep rewrites, streams
-// with another end, or asked for itself: what reaches the client is nothing, or
-// what stands before the part that is held back, and never a wrong address.
-func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
+// A broker that closes at each byte of a response that Lockstep rewrites, streams with another end, or requested itself: what reaches the
+// client is nothing, or what stands before the part that is held back, and never a wrong address.
+func TestBrokerClosesInRewrittenResponses(t *testing.T) {
 	proxytest.LeakCheck(t)
 	b, _ := proxytest.Mirroring(t)
 	handler := liveHandlers(b)
@@ -320,8 +315,7 @@ func TestBrokerClosesInRewrittenAnswers(t *testing.T) {
 	eventually(t, "reasons", func() bool { return closedFor(p, ReasonBrokerEOF) == total })
 }
 
-// Each handled request, cut at each byte: the client closes in the middle, and
-// nothing of it reaches the broker.
+// Each handled request, cut off at each byte: the client closes in the middle, and nothing of it reaches the broker.
 func TestClientClosesInHandledRequests(t *testing.T) {
 	proxytest.LeakCheck(t)
 	b, _ := proxytest.Mirroring(t)

@@ -45,8 +45,7 @@ func (s *syncBuffer) String() string {
 	return s.b.String()
 }
 
-// reasonsHandler refuses produces, panics in ListOffsets, and finds that the
-// topics of each Metadata answer have moved.
+// reasonsHandler refuses produces, panics in ListOffsets, and finds that the topics of each Metadata response have moved.
 type reasonsHandler struct{}
 
 func (reasonsHandler) Intercepts(h protocol.RequestHeader) bool {
@@ -100,7 +99,7 @@ func TestCloseReasons(t *testing.T) {
 	rows := [numReasons]struct {
 		limits  func(*Limits)
 		listen  func(*Listener)
-		broker  func(c net.Conn) // nil: answers
+		broker  func(c net.Conn) // nil: the broker responds normally
 		dial    error
 		run     func(*testing.T, *Proxy)
 		handler requestHandler

@@ -23,8 +23,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// The node endpoints at the end of a Fetch answer are the proxy's, whatever the
-// size of the answer and wherever it is cut; everything else is as it was.
+// The node endpoints at the end of a Fetch response are the proxy's, whatever the size of the response and wherever it is split; everything
+// else is as it was.
 func TestFetchEndpoints(t *testing.T) {
 	proxytest.LeakCheck(t)
 	first := freePorts(t, 5)

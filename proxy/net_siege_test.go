@@ -22,8 +22,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// fragConn writes in pieces of any size: TLS records, and frames, come cut
-// anywhere.
+// fragConn writes in pieces of any size: TLS records, and frames, come split anywhere.
 type fragConn struct {
 	net.Conn
 	mu  sync.Mutex

@@ -22,8 +22,7 @@ const keyHeartbeat = 12
 
 func closedFor(p *Proxy, r CloseReason) int { return int(testutil.ToFloat64(p.m.closed[r])) }
 
-// Requests and answers of all sizes, in segments cut anywhere, pipelined: every
-// one arrives whole, and the answers come in order.
+// Requests and responses of all sizes, in segments split anywhere, pipelined: every one arrives whole, and the responses come in order.
 func TestStreamKeepsOrderAndBytes(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, serveFrames(sumAnswer)), nil)
@@ -72,7 +71,7 @@ func TestStreamKeepsOrderAndBytes(t *testing.T) {
 	}
 }
 
-// PX-041: a flood of requests without answers, then one with.
+// PX-041: a flood of requests without responses, then one with.
 func TestAcks0FloodThenMetadata(t *testing.T) {
 	proxytest.LeakCheck(t)
 	var seen atomic.Int64
@@ -261,9 +260,8 @@ func TestHalfCloseDeliversAcks0Tail(t *testing.T) {
 	}
 }
 
-// The broker's last bytes reach the client before the end does, at whatever
-// byte of an answer it closes; and an idle client is closed with its broker
-// (PX-103).
+// The broker's last bytes reach the client before the end does, at whatever byte of a response it closes; and an idle client is closed with
+// its broker (PX-103).
 func TestBrokerClosesAnywhere(t *testing.T) {
 	proxytest.LeakCheck(t)
 	answer := answerFrame(7, []byte("0123456789"))

@@ -19,16 +19,15 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/virtual"
 )
 
-// patternAnswer answers with a pattern whose length follows from the request.
+// patternAnswer responds with a pattern whose length follows from the request.
 func patternAnswer(h protocol.RequestHeader, frame []byte) []byte {
 	body := make([]byte, int(crc32.ChecksumIEEE(frame[8:]))%150_000)
 	pattern(body, int(h.CorrelationID))
 	return body
 }
 
-// Marks so low that every connection pauses and resumes all the time, on both
-// sides, with handled, forwarded and streamed requests between each other: no
-// byte is lost, doubled or out of place.
+// Buffer limits so low that every connection pauses and resumes all the time, on both sides, with handled, forwarded and streamed requests
+// between each other: no byte is lost, doubled or out of place.
 func TestStressTinyMarks(t *testing.T) {
 	proxytest.LeakCheck(t)
 	p := testProxy(t, scriptedBroker(t, func(c *net.TCPConn) {
@@ -50,7 +49,7 @@ func TestStressTinyMarks(t *testing.T) {
 					x.Forward()
 					return
 				}
-				// Asked for in the client's stead: same request, same answer.
+				// Requested in the client's stead: same request, same response.
 				x.SendFrame(protocol.KeyListOffsets, 1, [][]byte{f[x.Header().HeaderLen:]}, func(body []byte, err error) {
 					if err == nil {
 						x.Reply([][]byte{body[:len(body)/2], body[len(body)/2:]})
@@ -104,8 +103,8 @@ func TestStressTinyMarks(t *testing.T) {
 	}
 	wg.Wait()
 	_, peak := p.pool.Buffered()
-	// Per connection: both directions over the mark by one read or one frame,
-	// one read pending, one request and one answer buffered.
+	// Per connection: both directions over the buffer limit by one read or one frame, one read pending, one request and one response
+	// buffered.
 	require.LessOrEqual(t, peak, int64(conns*(2*(16<<10+eventloop.ReadBufferBytes)+eventloop.ReadBufferBytes+2*150_000+40_000)))
 }
 

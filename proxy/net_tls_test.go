@@ -62,8 +62,7 @@ func (c *tlsClient) answer() (corr int32, body []byte) {
 	return int32(binary.BigEndian.Uint32(frame)), frame[4:]
 }
 
-// Requests and answers of all sizes come through in order, unchanged, with
-// either version of TLS, also when both sides speak it.
+// Requests and responses of all sizes come through in order, unchanged, with either version of TLS, also when both sides speak it.
 func TestTLSListener(t *testing.T) {
 	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)
@@ -184,8 +183,7 @@ func TestTLSRequestWithHandshake(t *testing.T) {
 	require.Equal(t, sumOf(req[4:]), body)
 }
 
-// The last answer reaches a TLS client before its connection ends, whoever ends
-// it, and the end is TLS's own.
+// The last response reaches a TLS client before its connection ends, whoever ends it, and the end is TLS's own.
 func TestTLSCloseFlushes(t *testing.T) {
 	proxytest.LeakCheck(t)
 	ca := tlstest.NewCA(t)

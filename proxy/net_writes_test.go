@@ -119,7 +119,7 @@ func TestH10DrainOfWrites(t *testing.T) {
 		}
 		require.Equal(t, kerr.PolicyViolation.Code, code(late))
 	}
-	// The client goes, hard, before the broker has answered.
+	// The client goes, hard, before the broker has responded.
 	view.set(l, epoch.StateStopped)
 	c := produce(-1)
 	<-arrived

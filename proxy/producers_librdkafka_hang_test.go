@@ -32,7 +32,7 @@ func TestAFrontWakesAProducerThatHangsAtItsOffsets(t *testing.T) {
 		c.hears(4, "source")
 		time.Sleep(2 * wakeAfter)
 
-		r.sendSlow(c, addOffsets(0, slow)) // the time counts from the answer
+		r.sendSlow(c, addOffsets(0, slow)) // the time counts from the response
 		time.Sleep(2*wakeAfter + time.Second)
 		r.src.release()
 		c.hears(slow, "source")

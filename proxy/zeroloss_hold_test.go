@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// slowCopy is a gate that passes everything below an offset.
+// slowCopy is a release policy that passes everything below an offset.
 type slowCopy struct{ safe, grace atomic.Int64 }
 
 func (g *slowCopy) Grace() time.Duration { return time.Duration(g.grace.Load()) }
@@ -32,7 +32,7 @@ func (*slowCopy) End(*zeroloss.Need) zeroloss.VisibleEnd { return zeroloss.Visib
 func (*slowCopy) SawAcks0(string, *zeroloss.Need)        {}
 func (g *slowCopy) Passes(n *zeroloss.Need) bool         { return n.Safe <= g.safe.Load() }
 
-// heldFront stands before a broker whose answer to the request n tells of the offset n. asked counts those requests.
+// heldFront stands before a broker whose response to the request n contains the offset n. asked counts those requests.
 func heldFront(t testing.TB, limits func(*Limits), record string) (f *Front, gate *slowCopy, asked *atomic.Int64) {
 	gate, asked = &slowCopy{}, &atomic.Int64{}
 	broker := scriptedBroker(t, serveFrames(func(h protocol.RequestHeader, _ []byte) []byte {
@@ -116,7 +116,7 @@ func TestAConnectionIsMutedBehindAWriteThatWaits(t *testing.T) {
 	})
 }
 
-func TestHeldAnswersCountAgainstTheMemory(t *testing.T) {
+func TestHeldResponsesCountAgainstTheMemory(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const limit, clients, each, size = 4 << 20, 8, 40, 50_000
 		record := bytes.Repeat([]byte("x"), size)

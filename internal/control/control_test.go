@@ -131,8 +131,8 @@ func obey(r *ledger.PartitionState, c *ledger.Command) {
 	}
 }
 
-// stop, start, pause, resume: the command reaches the owner, the answer waits
-// for the state, and the same verb again is done without another command.
+// Failover, failback, pause and resume: the command reaches the partition's owner, and the response waits for the new state. Repeating the
+// verb succeeds without another command.
 func TestVerbsReachTheOwner(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
@@ -274,8 +274,7 @@ func TestRefusals(t *testing.T) {
 	})
 }
 
-// A FAILED partition fails the verb with its text; recover brings it back and
-// leaves others alone; a stop takes it along.
+// A FAILED partition fails the verb with its text; recover brings it back and leaves others alone; a failover includes it.
 func TestFailedAndRecover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
@@ -335,7 +334,7 @@ func TestRecoverIsRefusedOnlyDuringAFailover(t *testing.T) {
 	})
 }
 
-// Delete keeps the partition records; a start takes the deletion back.
+// Delete keeps the partitions' state in the ledger, and a failback undoes the deletion.
 func TestDeleteKeepsRecords(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
@@ -399,9 +398,8 @@ func TestDescribe(t *testing.T) {
 	})
 }
 
-// What the newest start cut is known to every instance, and told while the
-// partition mirrors since then.
-func TestDescribeCut(t *testing.T) {
+// Every instance knows what the latest failback has truncated, and reports it as long as the partition has been mirroring since.
+func TestDescribeTruncation(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		for i, state := range []epoch.State{epoch.StateMirroring, epoch.StateStopped, epoch.StateLogAlignment} {
@@ -416,8 +414,8 @@ func TestDescribeCut(t *testing.T) {
 	})
 }
 
-// A start that has not cut yet, and failed: the log here still ends where local
-// writes do, as clients see it, not where mirroring had stopped before them.
+// A failback has failed before it truncated. For clients, the log here still ends after the local writes, and not where mirroring had ended
+// before those writes.
 func TestDescribeLocalEnd(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
@@ -492,7 +490,7 @@ func TestLeaveToDiscardForAnAlignmentThatNobodyHasAskedFor(t *testing.T) {
 	})
 }
 
-func TestStartOfAnUnknownTopic(t *testing.T) {
+func TestFailbackOfAnUnknownTopic(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		_, err := s.do(Request{Verb: Failback, Selection: Selection{Mirror: "dc1", Topics: []string{"junk"}}, DiscardLocal: true})
@@ -566,9 +564,9 @@ func TestForget(t *testing.T) {
 	})
 }
 
-// A start that the owner refuses, or holds until the source can be asked, says why; the partition stays STOPPED, and the
-// next start is a new try.
-func TestStartRefusedOrHeld(t *testing.T) {
+// If the partition's owner refuses a failback, or delays it until the source is reachable, the reason is reported. The partition stays
+// STOPPED, and the next failback is a new try.
+func TestFailbackRefusedOrHeld(t *testing.T) {
 	stopped := func(r *ledger.PartitionState) { r.Desired = epoch.StateStopped }
 	t.Run("held", func(t *testing.T) {
 		bubble.Test(t, func(t *bubble.T) {
@@ -612,7 +610,7 @@ func TestStartRefusedOrHeld(t *testing.T) {
 	})
 }
 
-// A source that doesn't answer is said once, of its mirror.
+// A source that doesn't respond is reported once, for its mirror.
 func TestSourceAway(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
@@ -632,8 +630,8 @@ func TestSourceAway(t *testing.T) {
 	})
 }
 
-// The clients of a held partition write to the other cluster, so a start that doesn't succeed must not open it.
-func TestARefusedStartKeepsASwitchsHold(t *testing.T) {
+// The clients of a HELD partition write to the other cluster, so a failback that doesn't succeed must not make the partition writable.
+func TestARefusedFailbackKeepsASwitchsHold(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) { r.Desired, r.CommandSeq = epoch.StateStopped, 1 })
@@ -670,7 +668,7 @@ func TestAPartitionThatWasAddedMeanwhileRefusesNothing(t *testing.T) {
 	}
 }
 
-func TestAStopAfterARefusedStartIsDone(t *testing.T) {
+func TestAFailoverAfterARefusedFailbackIsDone(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.owner = func(r *ledger.PartitionState, _ *ledger.Command) {

@@ -12,7 +12,7 @@ import (
 )
 
 // Now ends the wait of an earlier stop, and a later plain stop doesn't bring it back.
-func TestStopNowOvertakes(t *testing.T) {
+func TestFailoverNowOvertakes(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateMirroring)
@@ -27,8 +27,8 @@ func TestStopNowOvertakes(t *testing.T) {
 	})
 }
 
-// Partitions that are whole don't make a stop complete: the source's topics count too.
-func TestStopWaitsForTheSourcesTopics(t *testing.T) {
+// Partitions that are fully copied don't make a failover complete: the source's topics count too.
+func TestFailoverWaitsForTheSourcesTopics(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateStopped, func(r *ledger.PartitionState) {
@@ -61,8 +61,8 @@ func TestStopWaitsForTheSourcesTopics(t *testing.T) {
 	})
 }
 
-// Beside an instance of an older release, a stop writes only what that can read.
-func TestStopDuringAnUpgrade(t *testing.T) {
+// Beside an instance of an older release, a failover writes only what that release can read.
+func TestFailoverDuringAnUpgrade(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newStand(t)
 		s.partition("a", 0, epoch.StateMirroring)

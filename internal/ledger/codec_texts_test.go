@@ -132,7 +132,8 @@ func FuzzOrigin(f *testing.F) {
 	})
 }
 
-// A name neither gives a mark nor hides one, for this release or an earlier one. All other names are stored as they always were.
+// An operator's name neither adds a switch sequence number nor hides one, for this release or an earlier one. All other names are stored as
+// they always were.
 func TestAnOperatorsNameIsNoMark(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	names := []string{"ann under switch #7", "under switch #7", "switch #7", "#7", "prepared --lost", "ann under switch"}

@@ -27,7 +27,7 @@ func endureTime(t testing.TB) time.Duration {
 	return d
 }
 
-// acks are the writes that were answered well, and those that may be there.
+// acks are the writes that were acknowledged, and those that may be there.
 type acks struct {
 	mu      sync.Mutex
 	done    map[string]string // key and state epoch: tag

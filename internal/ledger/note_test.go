@@ -29,7 +29,8 @@ func TestNotes(t *testing.T) {
 		require.ErrorContains(t, w.PutNotes(ctx, Declare[float64]("s", PerMirror, "").New(a.ID, math.NaN())),
 			"NaN", "it must not delete the note")
 
-		// A note lies with the record of its id. One that can't be read is an error, never an absence.
+		// A note is in the same ledger partition as the partition state with its id. A note that can't be read is an error, never an
+		// absence.
 		n := PartitionOf("orders", 3)
 		require.NoError(t, v.WaitFor(ctx, n, c.put(n, a.Key(), []byte(`{"v":2,"value":"a"}`))+1))
 		_, err = s.Get(v, a.ID)

@@ -8,8 +8,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// What the owner published is of no use once the ledger has a newer generation
-// (after a cut, or another owner's), or is ahead of the snapshot.
+// What the owner published is of no use once the ledger has a newer generation (after a truncation, or another owner's), or is ahead of the
+// snapshot.
 func TestTailIsOfTheOpenGeneration(t *testing.T) {
 	first, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
 	require.NoError(t, err)

@@ -25,8 +25,7 @@ func TestMovingLeadersAreNoNews(t *testing.T) {
 	require.Equal(t, 1, failuresBeforeLog(errors.New("connection refused"), false))
 }
 
-// A broker whose answers say nothing of the partitions it was asked for is asked
-// again after a pause, and nothing is served meanwhile (H10).
+// If a broker's responses omit the requested partitions, the request is repeated after a pause, and nothing is served meanwhile (H10).
 func TestFetchLeavesPartitionsOut(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c := newFake(t)

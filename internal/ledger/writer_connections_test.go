@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
-// The broker answers no transaction until eight have reached it. On one connection, the second would never be read.
+// The broker responds to no transaction until eight have reached it. On one connection, the second would never be read.
 func TestTransactionsAtOneBrokerDoNotWaitForEachOther(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const concurrent = 8

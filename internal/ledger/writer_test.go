@@ -185,9 +185,8 @@ func TestOpenTransactionOfDeadOwner(t *testing.T) {
 	})
 }
 
-// An answer that never comes is no answer: the outcome is unknown, and the
-// next Acquire shows it.
-func TestCommitWithoutAnAnswer(t *testing.T) {
+// If the response never comes, the outcome is unknown, and the next Acquire shows it.
+func TestCommitWithoutAResponse(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c := newFake(t)
 		c.ensure()
@@ -247,8 +246,7 @@ func TestContexts(t *testing.T) {
 	})
 }
 
-// What is never answered has an end: who acquires tries again, and who wants to
-// write meanwhile learns that it can't.
+// A request that never gets a response times out. The acquisition is retried, and a write in the meantime fails.
 func TestAcquireHasAnEnd(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c := newFake(t)

@@ -17,7 +17,7 @@ const mb = 1 << 20
 // source is a broker whose partitions have an endless backlog, live traffic, or both.
 type source struct {
 	Reader
-	batch, liveRate int // the least size of a backlog's answer; bytes per second
+	batch, liveRate int // the least size of a backlog's response; bytes per second
 	waiting         int // live bytes
 	live, backlog   int // fetched
 	mostWaiting     int

@@ -32,7 +32,7 @@ type model struct {
 	fronts  []*modelFront
 	owners  []*modelOwner
 	end     map[partkey.Key]int64 // of the source
-	copied  map[partkey.Key]int64 // what a stop would keep
+	copied  map[partkey.Key]int64 // what a failover would keep
 	live    map[partkey.Key]*modelOwner
 	told    map[partkey.Key]int64
 	made    int
@@ -176,7 +176,7 @@ func (m *model) upkeep(f *modelFront) {
 	}
 }
 
-// order is an operator's command: a claim, a lift, one that lasts, or the end of that.
+// order makes an operator's command: a declaration that a cluster is lost, a lift, a lasting lift, or the end of a lasting lift.
 func (m *model) order() {
 	switch n := m.IntN(5); {
 	case n == 0:
@@ -352,7 +352,7 @@ func TestALiftThatLastsHoldsNothingUntilItEnds(t *testing.T) {
 	}
 }
 
-// Once the faults end, every topic is protected again and every answer is released, without any operator.
+// Once the faults end, every topic is protected again and every response is released, without any operator.
 func TestProtectionReturnsByItself(t *testing.T) {
 	for seed := range uint64(modelHistories / 10) {
 		m := newModel(seed, "")

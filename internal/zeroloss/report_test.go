@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/partkey"
 )
 
-// answered returns a journal whose only front has given its last word for the claim 7.
+// answered returns a journal whose only front has made its final report for the `switch --lost` with the switch sequence number 7.
 func answered(process string) *State {
 	s := marked()
 	s.Apply(3, Entry{Status: &FrontStatus{Front: "f", Process: process, Seen: 2, FailoverClaim: 7}})
@@ -44,7 +44,7 @@ func TestTheWeakestFrontCounts(t *testing.T) {
 	}
 }
 
-func TestWhatAWeakFrontHasAnsweredMustArriveAfterItsEnd(t *testing.T) {
+func TestWhatAWeakFrontHasAcknowledgedMustArriveAfterItsEnd(t *testing.T) {
 	for process, weak := range map[string]bool{"p": true, "p" + HoldsAcks1Suffix: false} {
 		for _, end := range []Entry{
 			{Gone: &FrontStatus{Front: "f", Process: process}},

@@ -104,7 +104,7 @@ func TestAFailoverKeepsWhatAnEarlierOwnerHasReleased(t *testing.T) {
 	require.True(t, m.journal.Index().Keeps(k, aborted, 5))
 }
 
-// Late records are appended from a left-out transaction on, so the later one would be there twice.
+// Diverged records are appended from a left-out transaction on, so the later transaction would be there twice.
 func TestAFailoverKeepsAnAbortThatItsProducerHasGoneBeyond(t *testing.T) {
 	m, commit := inFlight()
 	m.append(Entry{Step: &commit})

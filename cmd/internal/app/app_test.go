@@ -20,8 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/leaktest"
 )
 
-// H10: before the ledger has been read to its end nobody knows what is a
-// mirror, so no client gets an answer; then everybody does.
+// H10: until the ledger has been read to its end, the mirror topics are unknown, so no client gets a response. Afterwards every client
+// does.
 func TestNothingPassesBeforeTheLedgerIsRead(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		defer leaktest.None(t, goleak.IgnoreCurrent())

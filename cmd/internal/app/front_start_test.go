@@ -36,7 +36,7 @@ func TestFrontStartsWithoutTheDestination(t *testing.T) {
 			return nil, nil, false
 		})
 		r := configure(t, dst, "m", everything(src, "")+"instance: {id: one}\n")
-		// shows returns the id of the cluster at an address, or "" if nothing answers there.
+		// shows returns the id of the cluster at an address, or "" if nothing responds there.
 		shows := func(address string) string {
 			cl := fakekafka.ClientAt(t, []string{address})
 			defer cl.Close()

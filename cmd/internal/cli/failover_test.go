@@ -43,7 +43,7 @@ func TestLeftBehind(t *testing.T) {
 	}
 }
 
-// A partition that never caught up has no time, although the source answered the stop.
+// A partition that never caught up has no time, although the source responded during the failover.
 func TestLeftBehindWithoutATime(t *testing.T) {
 	r := result(true, false)
 	r.Partitions[0].LastFailover = &ledger.Left{Offset: 7, SourceEnd: 9, Asked: true}
@@ -52,7 +52,7 @@ func TestLeftBehindWithoutATime(t *testing.T) {
 		summariseFailover(r).describeLoss())
 }
 
-func TestStopShowsProgress(t *testing.T) {
+func TestFailoverShowsProgress(t *testing.T) {
 	behind := func(n int64) *control.Result {
 		r := result(false, false)
 		r.Partitions[0].Outcome, r.Partitions[0].CatchingUp = control.OutcomeWaiting, true

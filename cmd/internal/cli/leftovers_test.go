@@ -32,7 +32,7 @@ func TestNothingOutlivesItsTopic(t *testing.T) {
 		s.comesTo("groups sync --mirror dc1 --all", 0, "")
 		id := ledger.ID(s.dst.TopicInfo("t-gone").TopicID).String()
 
-		// These come from a rewrite, late records, an import and a detach.
+		// These come from a rewrite, diverged records, an import and a detach.
 		dest := fakekafka.Options(t, s.dst.ListenAddrs())
 		require.NoError(t, withView(t.Context(), dest, func(v *ledger.View) error {
 			w, err := ledger.NewWriter(ledger.WriterOptions{Client: dest, View: v, Logger: slog.New(slog.DiscardHandler)})

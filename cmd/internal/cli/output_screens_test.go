@@ -19,7 +19,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
-// An answer fits a terminal of 80 columns. It needs a few lines if all is well, and little more than a screen otherwise.
+// A command's output fits a terminal of 80 columns. It needs a few lines if all is well, and little more than a screen otherwise.
 const (
 	columnsOfScreen = 80
 	linesIfWell     = 8
@@ -59,7 +59,7 @@ func requireFits(t testing.TB, out string, width int) {
 	}
 }
 
-// shows runs a command line at a terminal. Its answer must begin with result, and have at most so many lines.
+// shows runs a command line at a terminal. The output must begin with result, and have at most so many lines.
 func (s *site) shows(line string, code, lines int, result string) {
 	s.t.Helper()
 	out, got := onScreen(s.t, columnsOfScreen, append(strings.Fields(line), "--config", s.path)...)
@@ -82,7 +82,7 @@ func (s *site) crowd(n int) (topics []string) {
 	return topics
 }
 
-func TestEveryAnswerFitsAScreen(t *testing.T) {
+func TestEveryOutputFitsAScreen(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{6, 36} {
 		t.Run(fmt.Sprint("a good day with ", n), func(t *testing.T) {
@@ -143,7 +143,7 @@ func aBadDay(t *world.World, s *site, n int) {
 	s.ready(n)
 	s.shows("resume --all --timeout 0s", exitFailed, linesInTrouble, "lockstep: resume is refused")
 
-	// A failover leaves records behind, and a failback cuts those that clients have written since.
+	// A failover leaves records behind, and a failback hides the records that clients have written since.
 	s.says("pause --all", 0, "^Paused")
 	for _, topic := range topics {
 		s.src.write(topic, 0, 2)

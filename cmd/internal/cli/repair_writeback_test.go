@@ -89,8 +89,8 @@ func (c *side) deny(name string) *atomic.Bool {
 	return denied
 }
 
-// asCut returns a file with the late records, as an export at the source has them after a failback. changes are
-// patterns and their replacements in turn.
+// asCut returns a file with the diverged records, as an export at the source has them after a failback. changes are patterns and their
+// replacements in turn.
 func (s *site) asCut(changes ...string) string {
 	path := filepath.Join(s.t.TempDir(), "diverged.jsonl")
 	s.says("late export --all --output "+path, 0, "")
@@ -113,7 +113,7 @@ func TestH19WhatWasSentAgainIsSkipped(t *testing.T) {
 		s.failedOver(3)
 		for _, topic := range topics {
 			s.src.send(topic, 7, 0, 2)
-			s.src.send(topic, 7, 2, 3) // the answer to this one is lost
+			s.src.send(topic, 7, 2, 3) // the response to this write is lost
 		}
 		file, old := s.asCut(), s.asCut(`,"producer":\{[^}]*\}`, "")
 		for _, topic := range topics {

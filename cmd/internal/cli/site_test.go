@@ -38,7 +38,8 @@ type side struct {
 }
 
 func newSide(t *world.World, id string) *side {
-	c := fakekafka.Start(t, kfake.ClusterID(id), kfake.NumBrokers(1)) // t.Cluster would answer some requests before the tests' own controls
+	// t.Cluster would respond to some requests before the tests' own controls
+	c := fakekafka.Start(t, kfake.ClusterID(id), kfake.NumBrokers(1))
 	cl := fakekafka.Client(t, c, kgo.MetadataMinAge(10*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	return &side{c, t, cl, kadm.NewClient(cl)}
 }

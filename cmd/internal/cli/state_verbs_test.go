@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// answers is an admin API that answers commands from a list, the last one for ever.
+// answers starts an admin API that responds to commands from a list. The last entry is repeated for ever.
 func answers(t *testing.T, list ...any) (url string, got *[]control.Request) {
 	t.Helper()
 	got = &[]control.Request{}
@@ -148,9 +148,8 @@ func TestStatusLastLine(t *testing.T) {
 	require.Contains(t, partitionsFooter(0, 0).Words, "No partition is mirrored")
 }
 
-// What a start cut, and where to find it: also when the ledger doesn't
-// say.
-func TestStartSaysWhatWasCut(t *testing.T) {
+// A failback reports which records it has hidden and where to find them, also when the ledger doesn't have that information.
+func TestFailbackSaysWhatWasHidden(t *testing.T) {
 	of := func(cuts ...*ledger.Truncation) *control.Result {
 		r := &control.Result{Verb: control.Failback, Done: true}
 		for i, c := range cuts {

@@ -36,7 +36,7 @@ func TestAHealthyMirrorWarnsOfNothing(t *testing.T) {
 	})
 }
 
-// The time is that at which the last answered Fetch was sent. That one and the next may both have waited at the source.
+// The time is when the last Fetch that got a response was sent. That Fetch and the next may both have waited at the source.
 func TestAFailoverSaysSinceWhenRecordsMayBeMissing(t *testing.T) {
 	const fetchWait, roundTrips = 500 * time.Millisecond, 5 * time.Millisecond
 	onSite(t, func(t *world.World, s *site) {

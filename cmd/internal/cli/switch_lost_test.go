@@ -26,7 +26,7 @@ func (s *site) atTerminal(line, typed string) (string, int) {
 	return out.String(), code
 }
 
-func TestLostAsksAPersonIfTheClusterAnswers(t *testing.T) {
+func TestLostAsksAPersonIfTheClusterResponds(t *testing.T) {
 	const line, question = "switch --mirror dc1 --to destination --lost", "Fail over all the same? Type yes"
 	for name, story := range map[string]func(*world.World, *site){
 		"it answers": func(t *world.World, s *site) {

@@ -23,8 +23,8 @@ type switchRun struct {
 	requests      []string
 }
 
-// runSwitch runs the verb against an admin API that answers from a list, the last entry for ever. nil drops the
-// connection. If interrupt is set, Ctrl-C comes before the first answer.
+// runSwitch runs the verb against an admin API that responds from a list, the last entry for ever. nil drops the connection. If interrupt
+// is set, Ctrl-C comes before the first response.
 func runSwitch(t *testing.T, flags string, interrupt bool, list ...any) (r switchRun) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

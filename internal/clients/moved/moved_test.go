@@ -16,7 +16,7 @@ type stoppedAgo time.Duration
 
 func (s stoppedAgo) ClientsMovedWithin(d time.Duration) bool { return time.Duration(s) < d }
 
-// codeOf returns an answer's error code, or that of its first group or partition, which it adds if need be.
+// codeOf returns a response's error code, or that of its first group or partition, which it adds if need be.
 func codeOf(r kmsg.Response) reflect.Value {
 	if a, ok := r.(*kmsg.OffsetFetchResponse); ok {
 		a.Groups = append(a.Groups, kmsg.OffsetFetchResponseGroup{})[:1]
@@ -110,7 +110,7 @@ func swap(id [16]byte, from, to byte) [16]byte {
 	return id
 }
 
-func TestAnswersCarryTheIDThatWasAsked(t *testing.T) {
+func TestResponsesCarryTheIDThatWasAsked(t *testing.T) {
 	for asked, sent := range map[string]string{"s": "o", "o": "o", "sxs": "oxo", "so": "so", "os": "os"} {
 		q, r := &kmsg.OffsetCommitRequest{Version: 10}, &kmsg.OffsetCommitResponse{Version: 10}
 		for i := range asked {

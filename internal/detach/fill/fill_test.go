@@ -163,7 +163,7 @@ func TestHolesAndFirst(t *testing.T) {
 	})
 }
 
-// refuseDeletion answers the next DeleteRecords with an error, and deletes nothing.
+// refuseDeletion responds to the next DeleteRecords with an error, and deletes nothing.
 func (r *rig) refuseDeletion(with *kerr.Error) {
 	r.ControlKey(int16(kmsg.DeleteRecords), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		resp := req.ResponseKind().(*kmsg.DeleteRecordsResponse)

@@ -52,7 +52,7 @@ func newRig(t *bubble.T) *rig {
 	return r
 }
 
-// refuse has broker 1 answer so many ListOffsets requests with an error.
+// refuse has broker 1 respond to so many ListOffsets requests with an error.
 func (r *rig) refuse(times int, with *kerr.Error) {
 	r.ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		r.KeepControl()
@@ -70,7 +70,7 @@ func (r *rig) refuse(times int, with *kerr.Error) {
 	})
 }
 
-func TestAnAnswerIsFresh(t *testing.T) {
+func TestAResponseIsFresh(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
 		_, err := Topic(t.Context(), r.cl, "a")
@@ -152,7 +152,7 @@ func TestAClusterThatIsAwayNamesTheCause(t *testing.T) {
 	})
 }
 
-func TestSharedAnswersAreAsFreshAsAsked(t *testing.T) {
+func TestSharedResponsesAreAsFreshAsAsked(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
 		s := NewMetadataCache(r.cl)
@@ -191,7 +191,7 @@ func TestSharedAnswersAreAsFreshAsAsked(t *testing.T) {
 	})
 }
 
-func TestSharedLeadersLastWhileTheyAnswer(t *testing.T) {
+func TestSharedLeadersLastWhileTheyRespond(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t)
 		s := NewMetadataCache(r.cl)

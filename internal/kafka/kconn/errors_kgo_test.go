@@ -12,9 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A client whose first answer doesn't come says which addresses it was given, and
-// doesn't guess that TLS is missing.
-func TestClosedBeforeTheFirstAnswer(t *testing.T) {
+// A client whose first response doesn't come says which addresses it was given, and doesn't guess that TLS is missing.
+func TestClosedBeforeTheFirstResponse(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	var wg sync.WaitGroup

@@ -161,7 +161,7 @@ func TestTLS(t *testing.T) {
 	require.Contains(t, []string{"tls_mismatch", "closed"}, Name(err), "%v", err)
 }
 
-// server answers each connection by f.
+// server serves each connection with f.
 func server(t testing.TB, f func(c net.Conn)) string {
 	t.Helper()
 	ln, err := network.Of(t.Context()).Listen("tcp", "127.0.0.1:0")
@@ -496,7 +496,7 @@ func TestPoolClasses(t *testing.T) {
 	huge.Release()
 }
 
-// Idle large buffers are used again for answers of other sizes, and are bounded.
+// Idle large buffers are used again for responses of other sizes, and are bounded.
 func TestPoolOfLargeBuffers(t *testing.T) {
 	var p Pool
 	a, b := p.Get(16<<20), p.Get(8<<20)
@@ -609,8 +609,7 @@ func (readOnly) SetDeadline(time.Time) error  { return nil }
 func (readOnly) Write(b []byte) (int, error)  { return len(b), nil }
 func (readOnly) Close() error                 { return nil }
 
-// Whatever a broker answers: an error or a body within the frame, and nothing is
-// made for a size before its bytes come that is above MaxFrame.
+// Whatever a broker sends, the result is an error or a body within the frame. Nothing is allocated for an announced size above MaxFrame.
 func FuzzAnswer(f *testing.F) {
 	f.Add([]byte{0, 0, 0, 6, 0, 0, 0, 1, 0, 9}, true)
 	f.Add([]byte{0, 0, 0, 10, 0, 0, 0, 1, 1, 5, 2, 0, 0, 9}, true)

@@ -15,7 +15,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// broker answers every request with a function.
+// broker responds to every request with a function.
 type broker func(kmsg.Request) kmsg.Response
 
 func (b broker) Request(_ context.Context, req kmsg.Request) (kmsg.Response, error) {
@@ -30,7 +30,7 @@ func fetched(a kmsg.FetchResponseTopicPartition) kmsg.Response {
 type tieredLog struct {
 	local, last int64 // where the local log begins, and where records end
 	takes       int32 // the wait in ms that a remote read needs
-	throttled   int   // so many answers are throttled first
+	throttled   int   // so many responses are throttled first
 }
 
 func (l *tieredLog) answer(req kmsg.Request) kmsg.Response {
@@ -82,7 +82,7 @@ func batchAt(base int64) []byte {
 	return b
 }
 
-// oldLeader is a broker without tiered storage. It answers with at most two batches and the beginning of a third.
+// oldLeader is a broker without tiered storage. It responds with at most two batches and the beginning of a third.
 type oldLeader struct {
 	bases        []int64
 	high, stable int64
@@ -173,7 +173,7 @@ func TestOnlyAProvenEndEndsARead(t *testing.T) {
 	}
 }
 
-func TestOffsetsAnswersEveryPartitionInOrder(t *testing.T) {
+func TestOffsetsReturnsEveryPartitionInOrder(t *testing.T) {
 	var asked *kmsg.ListOffsetsRequest
 	b := broker(func(req kmsg.Request) kmsg.Response {
 		asked = req.(*kmsg.ListOffsetsRequest)

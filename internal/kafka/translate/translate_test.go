@@ -16,8 +16,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// The log has holes between batches and inside them, dead batches, a closed native span and a level. At every offset, a
-// reader must get the same next record on both sides.
+// The log has holes between batches and inside them, hidden batches, a closed native span and a level. At every offset, a reader must get
+// the same next record on both sides.
 func TestEveryOffsetNamesTheSameRecord(t *testing.T) {
 	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.ListenAddrs()...))

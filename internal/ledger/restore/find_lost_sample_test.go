@@ -21,11 +21,11 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// A survey of a distant stock cluster is not held to one connection's window. It finds the one stamped partition also if the
-// broker allows no further connections.
+// The search for stamped batches in a distant cluster with default settings is not limited by one connection's TCP window. It finds the one
+// stamped partition even if the broker allows no further connections.
 func TestSurveyFillsADistantLink(t *testing.T) {
 	const partitions, batch, roundTrip = 128, tcpwindow.Stock, 100 * time.Millisecond
-	const overOne = 2 * partitions * roundTrip // a find makes the survey look twice
+	const overOne = 2 * partitions * roundTrip // a find makes the search read twice
 	for name, c := range map[string]struct {
 		dials  int32
 		within time.Duration

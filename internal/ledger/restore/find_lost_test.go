@@ -72,7 +72,7 @@ func TestSurveyRemembers(t *testing.T) {
 	})
 }
 
-// Clients wait for the first survey, so its time must not be a round trip for each partition.
+// Clients wait for the first search for stamped batches, so its time must not be a round trip for each partition.
 func TestSurveyLooksAtManyPartitionsInOneRoundTrip(t *testing.T) {
 	const partitions, oneWay = 200, 50 * time.Millisecond
 	bubble.Run(t, bubble.Options{Net: simnet.Options{Latency: oneWay}}, func(t *bubble.T) {

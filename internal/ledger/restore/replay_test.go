@@ -36,7 +36,7 @@ func (h *history) client() { h.put(epoch.Batch{}, 10) }
 // removed skips a batch that retention or the cleaner has taken.
 func (h *history) removed() { h.p += 10 }
 
-// stop is that of an earlier release. It takes the chain as pairs of epoch and start.
+// stop adds a failover as an earlier release made it. chain is the leader epoch history, as pairs of epoch and start offset.
 func (h *history) stop(gen int16, lmo int64, chain ...int64) {
 	o := &epoch.Opening{V: 1, LMO: lmo, Gen: gen, Bump: 1000 * int32(len(h.stops)+1), Start: chain[1]}
 	for i := 0; i < len(chain); i += 2 {

@@ -26,7 +26,7 @@ func readAll(c net.Conn) []byte {
 	return b[:n]
 }
 
-// demandSASL answers ApiVersions, and closes at the next request.
+// demandSASL responds to ApiVersions, and closes at the next request.
 func demandSASL(c net.Conn) {
 	q := readAll(c)
 	if len(q) < 12 {

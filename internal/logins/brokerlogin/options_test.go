@@ -13,8 +13,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
-// A broker is asked for its versions once on each connection, also one that does
-// not know the newest version of that question: a source may be far away.
+// A broker is asked for its versions once on each connection, also one that does not know the newest version of that request: a source may
+// be far away.
 func TestVersionsAreAskedOnce(t *testing.T) {
 	c := fakekafka.Start(t, kfake.NumBrokers(1))
 	var mu sync.Mutex

@@ -125,7 +125,7 @@ func TestGuessesAreBounded(t *testing.T) {
 				}
 				require.Zero(t, time.Since(asked))
 
-				// If one of these were answered sooner than a guess, a stranger could test passwords without waiting.
+				// If one of these got a response sooner than a guess, a stranger could test passwords without waiting.
 				for _, password := range []string{"hush-next", "hush", "guess", "guess"} {
 					asked = time.Now()
 					err := attempt(t.Context(), d.Files, loginOf(t, mechanism, password))

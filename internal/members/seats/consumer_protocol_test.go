@@ -130,7 +130,7 @@ func TestEpochsAreTranslatedThroughTwoSwitches(t *testing.T) {
 			for i, q := range consumerRequestsOf(Name{"a", client}) {
 				eachVersion(q, func(v int16) {
 					want := consumerRequestsOf(Name{c.Seats[0].ID, seat})[i]
-					if seat == fencedGeneration && q.Key() != protocol.KeyTxnOffsetCommit { // the client has only missed an answer
+					if seat == fencedGeneration && q.Key() != protocol.KeyTxnOffsetCommit { // the client has only missed a response
 						want = consumerRequestsOf(Name{c.Seats[0].ID, c.Generation})[i]
 					}
 					want.SetVersion(v)
@@ -158,7 +158,7 @@ func TestW45TheFirstHeartbeatMustBeAFullOne(t *testing.T) {
 		{9, false, true, accepted},
 		{7, false, true, again},
 		{7, false, false, accepted},
-		{6, false, false, again}, // it has missed the answer that raised its epoch
+		{6, false, false, again}, // it has missed the response that raised its epoch
 		{6, true, false, accepted},
 	} {
 		c.AssignmentMayDiffer = x.unsettled

@@ -17,7 +17,7 @@ type evictedClient struct {
 	connection ConnState
 }
 
-// send changes a request into what the coordinator gets, and the coordinator's answer into what the client gets.
+// send changes a request into what the coordinator gets, and the coordinator's response into what the client gets.
 func (c *evictedClient) send(request kmsg.Request, answer kmsg.Response) (dropped bool) {
 	version := request.GetVersion()
 	q, body := pass(nil, request)

@@ -21,7 +21,7 @@ const (
 	size     = 60 * rate // more than the socket's buffer
 )
 
-// slowPeer reads a request and sends an answer. Each takes a minute.
+// slowPeer reads a request and sends a response. Each takes a minute.
 func slowPeer(t *bubble.T) (*transit.Conn, *simnet.Network) {
 	n := simnet.New(simnet.Options{Latency: time.Millisecond})
 	n.SetLink(simnet.Anywhere, simnet.Anywhere, simnet.Link{Rate: rate})
@@ -68,7 +68,7 @@ func TestASlowTransferOutlastsItsTimeouts(t *testing.T) {
 	})
 }
 
-// The link is cut during the write, while the request leaves the socket's buffer, and during the answer.
+// The link is cut during the write, while the request leaves the socket's buffer, and during the response.
 func TestSilenceIsNoticedWithinTheTimeout(t *testing.T) {
 	for _, cut := range []time.Duration{0, 10 * time.Second, 50 * time.Second, 90 * time.Second} {
 		bubble.Test(t, func(t *bubble.T) {
@@ -111,7 +111,7 @@ func TestProgressUndoesNoCancellation(t *testing.T) {
 	})
 }
 
-func TestAnswersToRetriesAreNoProgress(t *testing.T) {
+func TestResponsesToRetriesAreNoProgress(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		c, _ := slowPeer(t)
 		ctx, cancel := transit.WithTimeoutCause(t.Context(), patience, io.EOF)

@@ -99,12 +99,12 @@ func (x *phys) list(l *epoch.Log) (recs []string, ranges []Range, unknown int) {
 	return recs, rangesOf(pts), f.unknown
 }
 
-// An unclean election of the source: the cut batches are found once, with the
-// offsets and epochs they had; copies that a retry left are not.
-func TestCutOfMirrored(t *testing.T) {
+// After an unclean election on the source, the truncated batches are found once, with the offsets and epochs that they had. Copies that a
+// retry left are not found.
+func TestTruncationOfMirrored(t *testing.T) {
 	x := &phys{t: t}
 	x.mirrored(0, 0, 1, 0, "a0", "a1", "a2")
-	x.mirrored(0, 3, 1, 0, "b3", "b4") // cut
+	x.mirrored(0, 3, 1, 0, "b3", "b4") // truncated
 	x.mirrored(0, 3, 1, 0, "b3", "b4") // a late copy of the same
 	x.mirrored(0, 2, 2, 0, "a2")       // gen 2 begins at 2
 	x.mirrored(0, 3, 2, 2, "c3")
@@ -118,8 +118,8 @@ func TestCutOfMirrored(t *testing.T) {
 	require.Zero(t, unknown)
 }
 
-// Failback: a native span cut at its end, still in the ledger.
-func TestCutOfNativeTail(t *testing.T) {
+// Failback: a native span truncated at its end, still in the ledger.
+func TestTruncationOfNativeTail(t *testing.T) {
 	x := &phys{t: t}
 	x.mirrored(0, 0, 1, 0, "a0", "a1")
 	x.opening(0, epoch.Opening{LMO: 2, LME: 0, Bump: 10, Gen: 1})
@@ -142,7 +142,7 @@ func TestCutOfNativeTail(t *testing.T) {
 
 // Failback into what was the source: its own log is a native span from the
 // start, of older epochs than the ledger's newest.
-func TestCutOfFormerSource(t *testing.T) {
+func TestTruncationOfFormerSource(t *testing.T) {
 	x := &phys{t: t}
 	x.native(0, "a0")
 	x.native(1, "a1")
@@ -157,12 +157,11 @@ func TestCutOfFormerSource(t *testing.T) {
 	require.Zero(t, unknown)
 }
 
-// Failback: a native span cut as a whole is not in the ledger any more; its
-// span-opening batch says what its offsets and epochs were.
-func TestCutOfWholeNative(t *testing.T) {
+// Failback: a native span truncated as a whole is not in the ledger any more; its span-opening batch says what its offsets and epochs were.
+func TestTruncationOfWholeNative(t *testing.T) {
 	x := &phys{t: t}
 	x.mirrored(0, 0, 1, 0, "a0", "a1")
-	x.opening(0, epoch.Opening{LMO: 2, LME: 0, Bump: 10, Gen: 1}) // a stop that died before its ledger write
+	x.opening(0, epoch.Opening{LMO: 2, LME: 0, Bump: 10, Gen: 1}) // a failover that died before its ledger write
 	x.opening(0, epoch.Opening{LMO: 2, LME: 0, Bump: 10, Gen: 1})
 	x.native(0, "n2")
 	x.mirrored(0, 1, 1, 0, "a1") // a late copy, of the old owner
@@ -183,7 +182,7 @@ func TestCutOfWholeNative(t *testing.T) {
 // A forgotten producer writes to the brokers of a mirrored topic. Only its committed records are listed.
 func TestWritesPastTheProxy(t *testing.T) {
 	x := &phys{t: t}
-	x.native(0, "early") // its offset lies below the epoch chain
+	x.native(0, "early") // its offset lies below the leader epoch history
 	x.mirrored(0, 50, 1, 0, "a50")
 	x.txn(0, 7, true, "x", "y")
 	x.txn(0, 8, false, "aborted")
@@ -200,8 +199,7 @@ func TestWritesPastTheProxy(t *testing.T) {
 	require.Equal(t, 4, unknown)
 }
 
-// After retention has taken the log's beginning the chain can't be followed
-// from the span's start: that is no divergence.
+// After retention has taken the log's beginning the sequence of stamps can't be followed from the span's start: that is no divergence.
 func TestStartInside(t *testing.T) {
 	x := &phys{t: t, p: 50}
 	x.mirrored(0, 50, 1, 0, "a50", "a51")
@@ -232,7 +230,7 @@ func TestALogWithoutSpansIsNotJudged(t *testing.T) {
 	require.ErrorIs(t, f.incomplete, ErrNotCompared)
 }
 
-// A failback has cut back to offset 1 for a transaction, although both logs were the same up to offset 3. Nothing is copied again yet.
+// A failback has truncated to offset 1 for a transaction, although both logs were the same up to offset 3. Nothing is copied again yet.
 func TestOnlyTheSourceKnowsWhatACopyHasNotReached(t *testing.T) {
 	x := &phys{t: t}
 	for _, value := range []string{"a0", "shared1", "open2", "lost3"} {

@@ -15,8 +15,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// world is one cluster through failovers and failbacks. Its ledger changes by the rules of package epoch. What is
-// visible and what was cut, it knows by bookkeeping alone: each record has a value of its own.
+// world is one cluster through failovers and failbacks. Its ledger changes by the rules of package epoch. It tracks the visible and the
+// truncated records by bookkeeping alone: each record has a value of its own.
 type world struct {
 	t         require.TestingT
 	compacted bool
@@ -32,7 +32,7 @@ type world struct {
 	book    epoch.Book
 	cut     *ledger.Truncation
 	stops   []*restore.Failover
-	shown   map[int64]bool // the live physical batches
+	shown   map[int64]bool // the visible physical batches
 	shadow  map[int64]bool // those that will be
 	zombies []zombie
 
@@ -208,7 +208,7 @@ func (w *world) mirror(n int) {
 	}
 }
 
-// giveUp sends the next batch and hears no answer. It may land at any later time.
+// giveUp sends the next batch and gets no response. It may land at any later time.
 func (w *world) giveUp() {
 	if e := w.next(); e != nil && e.counts() {
 		w.zombies = append(w.zombies, zombie{w.stamp(e), e.copy()})
@@ -223,7 +223,7 @@ func (w *world) landLate() {
 	}
 }
 
-// liveEnds returns where the live batches end.
+// liveEnds returns where the visible batches end.
 func (w *world) liveEnds() (v, p int64) {
 	p = -1
 	for _, b := range w.phys.All {
@@ -234,7 +234,7 @@ func (w *world) liveEnds() (v, p int64) {
 	return v, p
 }
 
-// cutTo opens a generation, and reports whether live records are gone.
+// cutTo opens a generation, and reports whether visible records are gone.
 func (w *world) cutTo(t int64) bool {
 	end, p := w.liveEnds()
 	recovers := !w.stopped()
@@ -248,7 +248,7 @@ func (w *world) cutTo(t int64) bool {
 	return t < end
 }
 
-// rebuild begins a shadow, after a cut.
+// rebuild begins to rebuild the log beside the visible one, after a truncation.
 func (w *world) rebuild() {
 	w.take(w.book.Beside(epoch.ShadowStart{From: w.start, Target: w.position, PEnd: w.phys.End, PEpoch: w.phys.Epoch, Gen: w.gen()}))
 	w.shadow = map[int64]bool{}
@@ -289,7 +289,7 @@ func (w *world) failover(level bool) {
 	w.stops = append(w.stops, &restore.Failover{Span: *l.Open(), End: -1, Log: *l, Lineage: w.book.Self.Lineage})
 }
 
-// closeNative returns the virtual end that a start finds.
+// closeNative returns the virtual end that a failback finds.
 func (w *world) closeNative() int64 {
 	var broker epoch.Chain
 	for _, b := range w.phys.All {
@@ -400,7 +400,7 @@ func (w *world) trim() {
 	}
 }
 
-// clean lets the cleaner take a batch, if later live ones have all its keys.
+// clean lets the cleaner take a batch, if later visible ones have all its keys.
 func (w *world) clean(i int) {
 	later := map[string]bool{}
 	for _, b := range w.phys.All[i+1:] {

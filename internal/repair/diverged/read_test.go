@@ -8,7 +8,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// failedBack has cut the record at offset 1, and the other side has written two more.
+// failedBack has hidden the record at offset 1, and the other side has written two more.
 func failedBack(t *testing.T, compacted bool) *world {
 	w := newWorld(t, compacted, true)
 	w.write("first")
@@ -21,7 +21,7 @@ func failedBack(t *testing.T, compacted bool) *world {
 
 func TestARebuildsRecordsHaveNotDiverged(t *testing.T) {
 	w := failedBack(t, true)
-	w.book.Shadow.Target = 4 // a pipeline writes beyond the cut before the logs are swapped
+	w.book.Shadow.Target = 4 // a pipeline writes beyond the truncation point before the logs are swapped
 	w.mirror(3)
 	require.NotNil(t, w.book.Shadow)
 	require.Equal(t, []string{"1(0)"}, w.places())

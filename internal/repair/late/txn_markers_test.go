@@ -134,7 +134,7 @@ func (w *failedOver) loseTail() {
 	w.source.Epoch++
 }
 
-// late checks the late records against the model, and takes them over if it appends.
+// late checks the diverged records against the model, and takes them over if it appends.
 func (w *failedOver) late(t *rapid.T, appends bool) {
 	ctx, key := context.Background(), partkey.Of("t", 0)
 	g := Range{Topic: "t", divergeOffset: w.fork, openTxns: w.leftOut, readProgress: func() (latenote.Appended, error) { return w.done, nil }}

@@ -162,7 +162,7 @@ func TestW8W12DriverCutOff(t *testing.T) {
 	}
 }
 
-// The owner ends between the decision and the stop. Its successor finds MIRRORING, and a source that has gone on.
+// The owner ends between the decision and the failover. Its successor finds MIRRORING, and a source that has gone on.
 func TestW35TheSourceSteersNothingAfterTheDecision(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {

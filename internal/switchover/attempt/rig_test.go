@@ -289,7 +289,7 @@ type trap struct {
 	run  func() (send bool)
 }
 
-// cutAt cuts the link at the request that contains text. If lands is set, only the answer to that request is lost.
+// cutAt cuts the link at the request that contains text. If lands is set, only the response to that request is lost.
 func (l *link) cutAt(text string, lands bool) {
 	l.trap.Store(&trap{text, func() bool { l.cut.Store(true); return lands }})
 }
@@ -338,7 +338,7 @@ func (bareSource) EchoedUpTo(context.Context, string, time.Time) (func(string, i
 	return func(string, int32) (int64, int64) { return 0, -1 }, nil
 }
 
-// newService completes a half whose mirrors, if any run, take no part in a switch beyond their ledger.
+// newService completes an instance's part for one cluster, whose mirrors, if any run, take no part in a switch beyond their ledger.
 func newService(id string, h *switchover.ClusterPart, fronts map[string]switchover.Front) *Service {
 	h.ClusterPair = &switchover.ClusterPair{ID: id, Halves: [2]*switchover.ClusterPart{sites.Second: h}}
 	h.Cluster = sites.Second

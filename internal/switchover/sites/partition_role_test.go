@@ -63,15 +63,15 @@ func TestRolesAgreeWithTheReleases(t *testing.T) {
 	}
 }
 
-func TestNoPartitionIsBothWrittenAndCut(t *testing.T) {
+func TestNoPartitionIsBothWrittenAndTruncated(t *testing.T) {
 	for p := range eachPartition {
 		open := p.State == epoch.StateStopped && !p.WritesBlocked()
 		written := open || p.Draining()
 		switch {
 		case written && (p.Restarts() || p.Follows()):
-			t.Fatalf("%+v", p) // The mirror would cut what clients write.
+			t.Fatalf("%+v", p) // The mirror would hide what clients write.
 		case written && (p.Undecided() || p.AwaitsFailback()):
-			t.Fatalf("%+v", p) // Clients would write although the stop may be undone, or although they have left.
+			t.Fatalf("%+v", p) // Clients would write although the failover may be undone, or although they have left.
 		case p.AwaitsFailback() && p.Restarts():
 			t.Fatalf("%+v", p) // It would start without the operator for whom it is kept.
 		}
@@ -90,7 +90,7 @@ func TestADuePartitionFollowsNobodyAndTakesNoWritesW35(t *testing.T) {
 		case p.Follows() || p.Restarts():
 			t.Fatalf("%+v", p) // The source would still steer it.
 		case p.Draining():
-			t.Fatalf("%+v", p) // It would take writes before its stop.
+			t.Fatalf("%+v", p) // It would take writes before its failover.
 		case p.Role() == Unknown:
 			t.Fatalf("%+v", p) // It would be due under a state that is not read yet.
 		case p.clientsOnDestination() && p.Pending && !p.WritableSoon():

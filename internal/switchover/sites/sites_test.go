@@ -14,7 +14,7 @@ import (
 type version struct {
 	epoch.Switch
 	knew  map[int]bool
-	claim int // the newest claim among them that was made in this ledger, or 0
+	claim int // the newest declaration of a lost cluster among them that was made in this ledger, or 0
 }
 
 // model holds all that was ever stored in each ledger. An instance may act on any earlier state of the other ledger.

@@ -13,7 +13,7 @@ import (
 
 func TestMain(m *testing.M) { leaktest.Main(m) }
 
-// server reads a connection's request to its end, and then answers with its name and the request.
+// server reads a connection's request to its end, and then responds with its name and the request.
 func server(t *testing.T, name string) (addr string, requests <-chan string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -37,7 +37,7 @@ func server(t *testing.T, name string) (addr string, requests <-chan string) {
 	return l.Addr().String(), heard
 }
 
-// ask returns the answer to "?". A connection that is cut gets none.
+// ask returns the response to "?". A connection that is cut gets none.
 func ask(c net.Conn) string {
 	defer func() { _ = c.Close() }()
 	_, _ = c.Write([]byte("?"))
@@ -67,7 +67,7 @@ func TestAnAddressMovesAndGoesDown(t *testing.T) {
 	require.Equal(t, "b?", through())
 }
 
-func TestADialerLosesAnswersAndIsCut(t *testing.T) {
+func TestADialerLosesResponsesAndIsCut(t *testing.T) {
 	addr, requests := server(t, "a")
 	var r Relay
 	defer r.Close()

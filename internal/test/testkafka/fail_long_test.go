@@ -34,7 +34,7 @@ func TestBrokerThatFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c.opts.Name = "broken"
 			cluster, err := testkafka.Up(t.Context(), t.TempDir(), c.opts)
-			if err == nil { // its first listener answered before it came to the other one
+			if err == nil { // its first listener responded before it came to the other one
 				defer cluster.Close()
 				<-cluster.Done(1)
 				tail := cluster.LogTail(100)

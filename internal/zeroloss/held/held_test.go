@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// marks is a gate for which partition 0 is safe and stable up to some offsets, and any other is not protected.
+// marks is a release policy for which partition 0 is safe and stable up to some offsets, and any other is not protected.
 type marks struct {
 	safe, stable int64
 	unknown      bool // clients may have been told of more
@@ -49,7 +49,7 @@ func (m *marks) Passes(n *zeroloss.Need) bool {
 	return !n.Blind && n.Safe <= m.safe && n.Stable <= m.stable
 }
 
-// hold replaces an answer with what the client gets while the marks stand still, and returns how long that takes.
+// hold replaces a response with what the client gets while the safe offsets don't change, and returns how long that takes.
 func hold(t *testing.T, gate *marks, q Request, r kmsg.Response) (waited time.Duration) {
 	t.Helper()
 	a, body := &Response{Request: q, Policy: gate, Key: r.Key(), Version: r.GetVersion()}, r.AppendTo(nil)
@@ -186,7 +186,7 @@ func TestOtherPartitionsOfAFetchDontWaitForOneThatLags(t *testing.T) {
 	require.EqualValues(t, 10, r.Topics[0].Partitions[1].HighWatermark)
 }
 
-func TestListOffsetsAnswersAsIfTheLogEndedAtTheSafeOffset(t *testing.T) {
+func TestListOffsetsRespondsAsIfTheLogEndedAtTheSafeOffset(t *testing.T) {
 	const earliest, fails = -2, -2
 	lagging := marks{safe: 10, stable: 7, lag: time.Second}
 	for name, c := range map[string]struct {

@@ -37,7 +37,7 @@ func open(t *bubble.T, c *kfake.Cluster, more ...kgo.Opt) *Journal {
 	return j
 }
 
-// awaitSafe takes -1 for any mark.
+// awaitSafe takes -1 for any safe offset.
 func awaitSafe(t *bubble.T, j *Journal, safe int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -91,7 +91,7 @@ func TestAReplacedTopicKeepsNoMark(t *testing.T) {
 	})
 }
 
-// The second mark is written just behind the answer that has the first.
+// The second safe offset is written just after the response that has the first.
 func TestAHurriedReaderWaitsForNoFurtherRoundTrip(t *testing.T) {
 	const way = 20 * time.Millisecond
 	for hurries, took := range map[bool]time.Duration{false: 3 * way, true: way} {

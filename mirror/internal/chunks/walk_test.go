@@ -266,14 +266,13 @@ func TestWalkRecords(t *testing.T) {
 	})
 }
 
-// TestWalkRecordsSplit: however an answer is cut into several, and wherever a
-// batch is cut off, the chunks and the chain are the same.
+// However a response is split into several, and wherever a batch is cut off, the chunks and the leader epoch history are the same.
 func TestWalkRecordsSplit(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 300 {
 		var all []batchtest.Batch
 		var list abortedList
-		var ends []int64 // of the markers: a broker doesn't list what ended before an answer
+		var ends []int64 // of the markers: a broker doesn't list what ended before a response
 		off, e := int64(0), int32(0)
 		open := map[int64]int64{} // pid -> first offset
 		for range 30 {
@@ -317,7 +316,7 @@ func TestWalkRecordsSplit(t *testing.T) {
 		parts := Cursor{Epoch: -1}
 		var cs []Chunk
 		for parts.Position < whole.Position {
-			// As a broker answers: from the batch that holds the position.
+			// As a broker responds: from the batch that holds the position.
 			var answer []byte
 			n := 1 + rng.IntN(4)
 			for _, b := range all {
@@ -359,8 +358,7 @@ func TestWalkRecordsSplit(t *testing.T) {
 	}
 }
 
-// BenchmarkTakeIn: a fetched answer walked and stamped, per answer of 64
-// batches, whatever the number of records in them.
+// BenchmarkTakeIn measures walking and stamping a Fetch response of 64 batches, whatever the number of records in them.
 func BenchmarkTakeIn(b *testing.B) {
 	for _, records := range []int{1, 1000} {
 		b.Run(fmt.Sprintf("records=%d", records), func(b *testing.B) {

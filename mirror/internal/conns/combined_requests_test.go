@@ -18,8 +18,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Every partition has another length. Two have a batch that no shared answer holds, and two don't exist.
-func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
+// Every partition has another length. Two have a batch that no shared response holds, and two don't exist.
+func TestSharedLookUpsGetTheirOwnResponses(t *testing.T) {
 	const n = 40
 	topics := []string{"a", "b"}
 	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(n, topics...))
@@ -82,7 +82,7 @@ func TestSharedLookUpsGetTheirOwnAnswers(t *testing.T) {
 	}
 }
 
-func TestHalfABatchIsNoSharedAnswer(t *testing.T) {
+func TestHalfABatchIsNoSharedResponse(t *testing.T) {
 	parts := []kmsg.FetchResponseTopicPartition{{}, {RecordBatches: []byte{11: 200, 16: 2, 99: 0}}}
 	var good []bool
 	splitResponse(&kmsg.FetchResponse{

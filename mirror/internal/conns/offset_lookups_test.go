@@ -71,8 +71,8 @@ func asks(r *kmsg.ListOffsetsRequest) (n int) {
 	return n
 }
 
-// What comes while a request is on its way goes in the next one, and each has
-// its own answer; ends and stable offsets have lines of their own.
+// Look-ups that arrive while a request is in flight share the next request, and each gets its own result. End offsets and stable offsets
+// have separate queues.
 func TestEndsAreAskedTogether(t *testing.T) {
 	const n = 300
 	for name, stable := range map[string]bool{"end": false, "stable offset": true} {
@@ -143,8 +143,7 @@ func TestEndsAreAskedAloneAfterAnError(t *testing.T) {
 	wg.Wait()
 }
 
-// Whoever lends a connection for long holds up nobody's question: all of a line
-// wait for it.
+// Borrowing a connection for long must not delay a look-up, because all look-ups in the queue would wait.
 func TestEndsDontWaitForConnections(t *testing.T) {
 	e, addr := looks(t, 2, nil)
 	for range lookupConns {

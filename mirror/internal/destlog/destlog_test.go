@@ -16,14 +16,14 @@ import (
 
 // A former source keeps its records on disk for a while after the other side has deleted them. They must not count as
 // records of its own, which would refuse every later start.
-func TestRecordsBelowTheLogStartAreNotLive(t *testing.T) {
+func TestRecordsBelowTheLogStartAreNotVisible(t *testing.T) {
 	l := &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Native, PStart: 2, VStart: 10}}, Start: 13}
 	require.True(t, hasVisibleNative(l, Ends{End: 6}))
 	l.Start = 14
 	require.False(t, hasVisibleNative(l, Ends{End: 6}))
 }
 
-// broker is a leader with one log. Each answer to a Fetch has at most two batches.
+// broker is a leader with one log. Each response to a Fetch has at most two batches.
 type broker struct {
 	batches []protocol.Batch
 	epoch   int32
@@ -126,7 +126,7 @@ func TestOffsetsAreTranslatedBothWays(t *testing.T) {
 	}
 }
 
-func TestRereadFindsTheLastLiveBatch(t *testing.T) {
+func TestRereadFindsTheLastVisibleBatch(t *testing.T) {
 	d, b, l := twoGenerations(t)
 	b.mirror(t, 1, 16, 0) // a former owner's late write
 	b.write(batchtest.Batch{N: 1})
@@ -159,7 +159,7 @@ func TestRereadGoesBackToAnEarlierTailAfterALoss(t *testing.T) {
 	require.Equal(t, []int64{16, 16, 8}, []int64{got.VEnd, got.Position, got.Anchor.P})
 }
 
-func TestADeadBatchNeedsALiveCopy(t *testing.T) {
+func TestAHiddenBatchNeedsAVisibleCopy(t *testing.T) {
 	d, b, l := twoGenerations(t)
 	for position, ahead := range map[int64]int{14: 1, 16: 0} {
 		r := epoch.Recovered{Position: position}

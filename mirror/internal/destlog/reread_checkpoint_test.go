@@ -9,9 +9,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The source has had only an aborted transaction, and the proxy has taken its readers over it. A stop that ended at 0 would give
-// those offsets to new records, which the readers would skip.
-func TestANewOwnersStopKeepsWhatTheCheckpointHasPassed(t *testing.T) {
+// The source has had only an aborted transaction, and the proxy has taken its readers over it. A failover that ended at 0 would give those
+// offsets to new records, which the readers would skip.
+func TestANewOwnersFailoverKeepsWhatTheCheckpointHasPassed(t *testing.T) {
 	l, err := new(epoch.Log).Restart(0, 0, 0, 2)
 	require.NoError(t, err)
 	for name, x := range map[string]struct {

@@ -94,8 +94,8 @@ func TestABusyPartitionLeavesACrowdedSession(t *testing.T) {
 	})
 }
 
-// Throttled answers stand for a session that proves nothing any more, although its connection holds.
-func TestQuietEndsWhenNoAnswerVouches(t *testing.T) {
+// Throttled responses simulate a fetch session that no longer confirms that its partitions are idle, although its connection is open.
+func TestQuietEndsWhenNoResponseVouches(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, _ := quietRig(t)
 		r.src.with("t", 0, func(*fakeLog) { r.src.sessions.throttle = true })

@@ -21,9 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// H10: the cut waits until every instance refuses client writes and has
-// drained, and MIRRORING until all have the new generation.
-func TestH10StartWaitsForInstances(t *testing.T) {
+// H10: the truncation waits until every instance refuses client writes and has drained, and MIRRORING until all have the new generation.
+func TestH10FailbackWaitsForInstances(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		b.stopped()
@@ -39,7 +38,7 @@ func TestH10StartWaitsForInstances(t *testing.T) {
 		b.is(epoch.StateLogAlignment)
 		eventually(t, "says for whom", func() bool { w := b.eng.Partition("t", 0).Status().Waiting; return len(w) == 1 && w[0] == "x" })
 		spans := len(b.part().Log.Spans)
-		// A write that was forwarded before lands now; it is cut, not lost in the middle.
+		// A write that was forwarded earlier lands now. The truncation hides it, so that it is not lost in the middle of the log.
 		b.phys.with("t", 0, func(l *fakeLog) { l.append(rawBatch{base: l.end(), n: 1, epoch: l.epoch}.bytes()) })
 		require.Len(t, b.part().Log.Spans, spans, "no cut before the gate is closed everywhere")
 		b.store.mu.Lock()
@@ -59,9 +58,8 @@ func TestH10StartWaitsForInstances(t *testing.T) {
 	})
 }
 
-// H9: a transaction open across the cut: T is at most its first offset, and it
-// is ended before readers go on.
-func TestH9OpenTransactionAtStart(t *testing.T) {
+// H9: a transaction open across the truncation point: T is at most its first offset, and it is ended before readers go on.
+func TestH9OpenTransactionAtFailback(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.write(4)
@@ -219,8 +217,8 @@ func TestM18MirrorLoop(t *testing.T) {
 	})
 }
 
-// Killed between any two ledger writes of a start, the next owner ends it.
-func TestStartSurvivesKills(t *testing.T) {
+// If the partition's owner is killed between any two ledger writes of a failback, the next owner completes the failback.
+func TestFailbackSurvivesKills(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		for n := 1; n <= 3; n++ {
 			a, b := examples(t)
@@ -252,8 +250,8 @@ func TestStartSurvivesKills(t *testing.T) {
 	})
 }
 
-// M2: every cut of live records raises the epoch shown.
-func TestM2CutRaisesTheEpoch(t *testing.T) {
+// M2: every truncation of visible records raises the leader epoch that clients see.
+func TestM2TruncationRaisesTheEpoch(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		b.unclean.Store(true)
@@ -267,9 +265,9 @@ func TestM2CutRaisesTheEpoch(t *testing.T) {
 	})
 }
 
-// A compacted topic is mirrored anew at a start that cuts (H15 without its
-// shadow): nothing dead stays behind what is live.
-func TestStartOnCompactedTopic(t *testing.T) {
+// A compacted topic is mirrored anew in a failback that truncates (H15, without a rebuild beside the visible log). No hidden record remains
+// after the visible ones.
+func TestFailbackOnCompactedTopic(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		b.compact = true
@@ -288,7 +286,7 @@ func TestStartOnCompactedTopic(t *testing.T) {
 }
 
 // F8 at a failback: T lies inside a batch.
-func TestStartRoundsDown(t *testing.T) {
+func TestFailbackRoundsDown(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.write(2)
@@ -351,9 +349,9 @@ func TestEpochFencingState(t *testing.T) {
 	})
 }
 
-// A start is in the ledger though its answer was lost, and the next write fails: the partition follows all the same
-// (found by TestH1H15RandomShadows: it stood in LOG_ALIGNMENT for ever).
-func TestStartWhoseAnswerIsLost(t *testing.T) {
+// A failback is in the ledger though its response was lost, and the next write fails: the partition follows all the same (found by
+// TestH1H15RandomShadows: it stood in LOG_ALIGNMENT for ever).
+func TestFailbackWhoseResponseIsLost(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
@@ -378,8 +376,8 @@ func TestStartWhoseAnswerIsLost(t *testing.T) {
 	})
 }
 
-// An empty topic's first start is two writes less than any other: nobody has
-// shown anything of it, so nobody has to take in a cut first.
+// When mirroring of an empty topic first begins, two writes are saved: no instance has shown any of its records, so none has to acknowledge
+// a truncation first.
 func TestFirstStartWaitsForNobodyTwice(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
@@ -396,8 +394,7 @@ func TestFirstStartWaitsForNobodyTwice(t *testing.T) {
 	})
 }
 
-// The start of the source's log is asked for while its ledger is read, and not
-// once more for the cut.
+// The start of the source's log is asked for while its ledger is read, and not once more for the truncation.
 func TestAlignmentAsksTogether(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
@@ -439,9 +436,8 @@ func TestAnAlignmentDoesNotWaitForALostSource(t *testing.T) {
 	})
 }
 
-// H7: a Lockstep in front of the source may replace its log between the answer
-// where that starts and the one what its ledger says: the cut must not begin
-// where another log did.
+// H7: a Lockstep in front of the source may replace its log between the response with the log's start and the response with its ledger's
+// state. The truncation must not use the start of another log.
 func TestH7StartOfAnotherLog(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
@@ -462,7 +458,7 @@ func TestH7StartOfAnotherLog(t *testing.T) {
 		}
 		r.store.onPut = func(rec *ledger.PartitionState) error {
 			if rec.Log.Open() != nil {
-				further() // cut
+				further() // truncated
 			}
 			return nil
 		}

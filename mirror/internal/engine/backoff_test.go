@@ -27,7 +27,7 @@ type tried struct {
 	err error
 }
 
-// triesOf runs a partition under a fake clock whose destination answers with what fail says for so long.
+// triesOf runs a partition under a fake clock whose destination responds with what fail says for so long.
 func triesOf(t *testing.T, long time.Duration, fail func(since time.Duration) error) (all []tried) {
 	fakeclock.Test(t, func(t *testing.T) {
 		var mu sync.Mutex

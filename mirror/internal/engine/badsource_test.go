@@ -38,15 +38,14 @@ func TestFrameTooLarge(t *testing.T) {
 			}
 		}
 		for _, p := range []int32{0, 1, 2, 4} {
-			// Each new try of the failed partition breaks a common Fetch, whose error the others show until their next answer.
+			// Each new try of the failed partition breaks a common Fetch, whose error the others show until their next response.
 			eventually(t, "no error", func() bool { return r.eng.Partition("t", p).Status().Error == "" })
 			r.same(p)
 		}
 	})
 }
 
-// Ordinary answers stay below limits.max_frame_bytes, also where that is less
-// than fetch_max_bytes.
+// Ordinary responses stay below limits.max_frame_bytes, also where that is less than fetch_max_bytes.
 func TestFrameLimitBelowFetchSize(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 4)
@@ -154,9 +153,8 @@ func (r *rig) fetchesOf(p int32) (times func() []time.Time) {
 	}
 }
 
-// A source broker whose answers say nothing of a partition isn't asked for it
-// without a pause, and status says what is wrong. The others go on, and so does
-// it in the end.
+// If a source broker's responses omit a partition, the fetcher pauses before it requests the partition again, and the status says what is
+// wrong. The other partitions continue, and in the end that partition does too.
 func TestSourceLeavesAPartitionOut(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
@@ -185,8 +183,7 @@ func TestSourceLeavesAPartitionOut(t *testing.T) {
 	})
 }
 
-// A source broker that answers at once though there is nothing isn't asked
-// without a pause.
+// If a source broker responds at once although it has no records, the fetcher pauses between requests.
 func TestSourceDoesNotWait(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
@@ -200,7 +197,7 @@ func TestSourceDoesNotWait(t *testing.T) {
 		r.reached(0, 2)
 		began := time.Now()
 		n := len(asked())
-		const hasty = 3 // so many early answers the fetcher takes without a pause
+		const hasty = 3 // so many early responses the fetcher takes without a pause
 		eventually(t, "tries", func() bool { return len(asked()) > n+hasty+5 })
 		require.GreaterOrEqual(t, time.Since(began), 3*r.tuning.FetchWaitMax/2)
 		r.write(0, rawBatch{base: 2, n: 1})
@@ -208,8 +205,8 @@ func TestSourceDoesNotWait(t *testing.T) {
 	})
 }
 
-// One garbled answer is asked for again.
-func TestOneGarbledAnswer(t *testing.T) {
+// After one garbled response, the request is repeated.
+func TestOneGarbledResponse(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)

@@ -9,7 +9,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
-// A stop waits for a second after the last write to the source. Copying older records is no such write.
+// A failover waits for a second after the last write to the source. Copying older records is no such write.
 func TestBacklogIsNoSignOfAWriter(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := idleRig(t, func(*fakeBroker) {})

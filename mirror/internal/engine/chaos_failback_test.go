@@ -13,10 +13,9 @@ import (
 
 const roundsSeeds, compactedSeeds = 12, 6
 
-// Random rounds of failover, failback and drills between two clusters, with
-// owners killed at any time, elections and lost connections on both sides:
-// after each alignment both virtual logs are equal, without an unclean election
-// nothing is cut after phase one, and epochs shown never fall.
+// Random rounds of failover, failback and drills between two clusters, with owners killed at any time, elections and lost connections on
+// both sides: after each alignment both virtual logs are equal, without an unclean election nothing is truncated after phase one, and
+// epochs shown never fall.
 func TestRandomRounds(t *testing.T) {
 	eachSeed(t, 0, roundsSeeds, cleanRounds)
 }
@@ -39,9 +38,8 @@ func (s *site) lose(r *rand.Rand) {
 	s.elect()
 }
 
-// The same with a compacted topic, which is written once more after each cut: in
-// the end nothing lies behind what is live that a cleaner would keep instead, also
-// when it becomes what the other side mirrors (H1, H15).
+// The same with a compacted topic, which is rebuilt after each truncation. In the end, the visible records are followed by nothing that a
+// cleaner would keep in their place, also when the other side then mirrors this log (H1, H15).
 func TestRandomRoundsCompacted(t *testing.T) {
 	eachSeed(t, 0, compactedSeeds, compactedRounds)
 }
@@ -124,7 +122,7 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 				break
 			}
 			if same && m.rec().Shadow == nil && len(m.deadBehind()) == 0 {
-				// A compacted log must also be rebuilt, and have no dead record behind a live one.
+				// A compacted log must also be rebuilt, and have no hidden record after a visible one.
 				break
 			}
 			if time.Now().After(end) {
@@ -154,7 +152,7 @@ func randomRounds(t testing.TB, r *rand.Rand, unclean, compacted bool) {
 			t.Fatalf("%s: %s", mirror.name, rec.Error)
 		}
 		mirror.want(epoch.StateStopped)
-		// Not for ever, because a stop may take longer than there is peace.
+		// Not for ever, because a failover may take longer than the time between two faults.
 		for range 50 {
 			if mirror.rec().State == epoch.StateStopped {
 				break

@@ -51,10 +51,10 @@ func randomFaults(t testing.TB, seed uint64) {
 		switch brng.IntN(27) {
 		case 8, 9: // this one batch, this one time
 			return kerr.MessageTooLarge.Code, true
-		case 0: // not answered in time; appended
+		case 0: // no response in time; appended
 			land(b)
 			return kerr.RequestTimedOut.Code, true
-		case 1: // not answered in time; lands later
+		case 1: // no response in time; lands later
 			late = append(late, b)
 			return kerr.RequestTimedOut.Code, true
 		case 2: // lost
@@ -195,7 +195,7 @@ func randomFaults(t testing.TB, seed uint64) {
 	})
 	r.dst.with("t", 0, func(*fakeLog) { faults = false })
 	down.Store(false)
-	// As the manager does, until all is quiet.
+	// As the manager does, until all is idle.
 	var stand int
 	eventually(t, "caught up", func() bool {
 		r.meta()

@@ -36,12 +36,10 @@ func (c *heldCleaner) Release(context.Context, string, int32, map[string]string)
 	return true, nil
 }
 
-// A compacted topic under everything at once: direct writes, late writes,
-// refusals, broken connections, owner changes, a slow and failing ledger, losses
-// on both sides, stops without a source, small batches merged (with support for
-// unclean elections off). What is shown is at every moment what the source had;
-// in the end both logs are equal and nothing dead lies behind what is live
-// without a live copy (H1, H15, M26).
+// A compacted topic under everything at once: direct writes, delayed writes, refusals, broken connections, owner changes, a slow and
+// failing ledger, losses on both sides, failovers without a source, small batches merged (with support for unclean elections off). What is
+// shown is at every moment what the source had; in the end both logs are equal and no hidden record follows the visible ones without a
+// visible copy (H1, H15, M26).
 func TestH1H15RandomShadows(t *testing.T) {
 	eachSeed(t, 0, shadowSeeds, randomShadows)
 }
@@ -76,7 +74,7 @@ func randomShadows(t testing.TB, seed uint64) {
 	faults, foreign := true, 3
 	brng := rand.New(rand.NewPCG(r.Uint64(), 1))
 	b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
-		if !faults { // what is still on its way comes now: each on its own may hold up a stop for a whole wait
+		if !faults { // what is still on its way comes now: each on its own may hold up a failover for a whole wait
 			for _, y := range late {
 				l.land(y)
 			}
@@ -203,8 +201,8 @@ func randomShadows(t testing.TB, seed uint64) {
 			eventually(t, "STOPPED", func() bool { b.meta(); return b.rec().State == epoch.StateStopped })
 			shaky.Store(true)
 			b.phys.with("t", 0, func(*fakeLog) { late, faults = nil, true })
-			// What an owner that is gone had on its way may land at any time, also behind the span that was opened: not
-			// before a start will that be dealt with.
+			// A former owner's write in flight may land at any time, also after the span that was opened. Only a failback deals with such a
+			// write.
 			dead := slices.DeleteFunc(b.deadBehind(), func(p int64) bool { return p >= b.part().Log.Open().PStart })
 			require.Empty(t, dead, "STOPPED with a dirty end: %s", b.physical())
 			looks()

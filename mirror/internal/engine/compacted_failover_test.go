@@ -18,9 +18,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// H1, TD-03: a compacted topic whose end is not clean can be stopped without
-// its source: what is shown is copied behind what is dead.
-func TestH1StopRepairsWithoutTheSource(t *testing.T) {
+// H1, TD-03: a compacted topic whose end is not clean can fail over without its source. The visible records are copied to after the hidden
+// ones.
+func TestH1FailoverRepairsWithoutTheSource(t *testing.T) {
 	t.Parallel()
 	for name, dirt := range map[string]func(l *fakeLog) protocol.Batch{
 		"late copy": func(l *fakeLog) protocol.Batch {
@@ -91,14 +91,13 @@ func TestH1StopRepairsWithoutTheSource(t *testing.T) {
 	}
 }
 
-// H1: writes that landed after an election lie between the generations, where no
-// recovery reads any more once the next one has begun. A stop looks there: if their
-// copy never came, what is shown is copied behind them; else nothing is.
-func TestH1StopLooksBetweenGenerations(t *testing.T) {
+// H1: writes that landed after an election lie between two generations, where no recovery reads once the next generation has begun. A
+// failover checks there. If those writes never got a copy, the visible records are copied to after them. Otherwise nothing is copied.
+func TestH1FailoverLooksBetweenGenerations(t *testing.T) {
 	t.Parallel()
 	const v = 4 // of the write
 	for name, c := range map[string]struct {
-		land   int  // so many times it lands, and the answer is lost
+		land   int  // so many times it lands, and the response is lost
 		copied bool // the source lives until its copy has come
 	}{
 		"its copy has not come":           {land: 1},
@@ -121,7 +120,7 @@ func TestH1StopLooksBetweenGenerations(t *testing.T) {
 					case !ok || s.V != v || s.Flags&epoch.FlagHidden != 0:
 						return 0, false // This is not the batch under test.
 					case landed == c.land && c.copied:
-						return 0, false // All dead copies have landed, and the live one may follow.
+						return 0, false // All hidden copies have landed, and the visible one may follow.
 					case landed == c.land:
 						return kerr.NotEnoughReplicas.Code, true
 					}
@@ -151,7 +150,7 @@ func TestH1StopLooksBetweenGenerations(t *testing.T) {
 // H1, H2: the connection breaks under a write of the copy, and that lands when
 // the copy is done: it is of a generation of its own, not one that the copy went
 // on in (the log ended behind it, 4 records short; TestH1H15RandomShadows found it).
-func TestH1LateWriteOfTheStopsCopy(t *testing.T) {
+func TestH1LateWriteOfTheFailoversCopy(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		b.compact = true
@@ -175,7 +174,7 @@ func TestH1LateWriteOfTheStopsCopy(t *testing.T) {
 		b.shows(offsets(0, 8, 0))
 		before := b.content()
 		b.phys.with("t", 0, func(l *fakeLog) {
-			x := rawBatch{base: 0, n: 1}.bytes() // a direct write: the stop makes a copy
+			x := rawBatch{base: 0, n: 1}.bytes() // a direct write: the failover makes a copy
 			l.land(x)
 		})
 		b.phys.hook(func(_ partkey.Key, l *fakeLog, x protocol.Batch) (int16, bool) {
@@ -194,10 +193,9 @@ func TestH1LateWriteOfTheStopsCopy(t *testing.T) {
 	})
 }
 
-// H1: a late write of what comes next lands between two writes of the open
-// generation. Nothing is to be done while its copy is on its way; a stop before
-// that, by this owner or another, makes a copy of what is shown behind it.
-func TestH1StopBeforeTheCopyOfALateWrite(t *testing.T) {
+// H1: a delayed write of the next records lands between two writes of the open generation. Nothing needs doing while its copy is on its
+// way. If this owner or another fails over before the copy arrives, the visible records are copied to after the delayed write.
+func TestH1FailoverBeforeTheCopyOfALateWrite(t *testing.T) {
 	const v = 4 // of the write that lands late
 	for name, c := range map[string]struct {
 		copied  bool // the source lives until its copy has come
@@ -274,9 +272,9 @@ func TestH1StopBeforeTheCopyOfALateWrite(t *testing.T) {
 	}
 }
 
-// TD-03: a stop while a topic is mirrored anew, and the source is gone: what is
-// shown becomes the log, native records of before too.
-func TestStopWhileMirroredAnew(t *testing.T) {
+// TD-03: a topic fails over while it is mirrored anew, and the source is gone. The visible records become the log, including those that
+// clients wrote here earlier.
+func TestFailoverWhileMirroredAnew(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.compact, b.compact = true, true
@@ -306,10 +304,9 @@ func TestStopWhileMirroredAnew(t *testing.T) {
 	})
 }
 
-// H15: a stop while a compacted topic is mirrored anew gives up what only the
-// source has: values of keys that the cleaner here took for later ones, which were
-// cut. The next start brings them back, though it has nothing to cut.
-func TestH15StopLeavesOlderValuesToTheNextStart(t *testing.T) {
+// H15: a failover while a compacted topic is mirrored anew gives up the values that only the source has. The cleaner here removed those
+// values in favour of later ones, which were then truncated. The next failback brings the values back, although it has nothing to truncate.
+func TestH15FailoverLeavesOlderValuesToTheNextFailback(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.compact, b.compact = true, true
@@ -338,9 +335,9 @@ func TestH15StopLeavesOlderValuesToTheNextStart(t *testing.T) {
 	})
 }
 
-// H1: what the cleaner took for something dead is not here to be copied, when a
-// stop is the first to find that. The next start brings it back.
-func TestH1StopLeavesWhatTheCleanerTook(t *testing.T) {
+// H1: if the cleaner has removed a record in favour of a hidden one, and a failover is the first to find that, the record can't be copied.
+// The next failback brings it back.
+func TestH1FailoverLeavesWhatTheCleanerTook(t *testing.T) {
 	for name, dirt := range map[string]func(l *fakeLog) protocol.Batch{
 		"direct write": func(*fakeLog) protocol.Batch { return rawBatch{n: 1}.bytes() },
 		"late copy": func(l *fakeLog) protocol.Batch {

@@ -24,9 +24,8 @@ func (s *site) rebuilt() bool {
 	return slices.ContainsFunc(s.store.written(), func(r *ledger.PartitionState) bool { return r.Shadow != nil })
 }
 
-// deadBehind are the physical offsets of dead records that lie behind live ones
-// and are followed by no live copy of themselves, so that a cleaner would keep
-// them instead (H1).
+// deadBehind returns the physical offsets of hidden records that follow visible ones and are not followed by a visible copy of themselves.
+// A cleaner would keep those hidden records in place of the visible ones (H1).
 func (s *site) deadBehind() (out []int64) {
 	s.t.Helper()
 	l := s.part().Log
@@ -72,7 +71,7 @@ func (s *site) mirrorsAnewUpTo(src *site, v int64) {
 	s.t.Helper()
 	s.phys.hook(func(_ partkey.Key, _ *fakeLog, x protocol.Batch) (int16, bool) {
 		if at, _ := x.ReadStamp(); at.V == v && s.rec().Shadow != nil && !s.rec().Shadow.Local {
-			return 7, true // REQUEST_TIMED_OUT for ever: not before the stop
+			return 7, true // REQUEST_TIMED_OUT for ever: not before the failover
 		}
 		return 0, false
 	})
@@ -106,9 +105,8 @@ func offsets(from, to int, e int) string {
 	return strings.Join(out, " ")
 }
 
-// H15: while a compacted topic is mirrored anew readers see the old log up to
-// the cut, whose end does not fall; then one ledger write switches. Everything
-// dead lies before it.
+// H15: while a compacted topic is mirrored anew, readers see the old log up to the truncation point, and its end does not fall. Then one
+// ledger write replaces the log. All hidden records lie before the new log.
 func TestH15ShadowKeepsWhatIsShown(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := shadowed(t, 6, 4)
@@ -227,7 +225,7 @@ func TestH15SecondElectionMeanwhile(t *testing.T) {
 	for _, c := range []struct {
 		second int64
 		more   int
-	}{{1, 8}, {3, 8}, {5, 8}, {1, 2}, {4, 1}} { // also a source that ends below the first cut for good
+	}{{1, 8}, {3, 8}, {5, 8}, {1, 2}, {4, 1}} { // also a source that ends below the first truncation point for good
 		second, more := c.second, c.more
 		t.Run(fmt.Sprint(second, more), func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
@@ -296,9 +294,8 @@ func TestH15DestinationLossMeanwhile(t *testing.T) {
 	}
 }
 
-// H15: the destination changes its leader, and loses the end of what was written
-// anew, while the source is asked whether that may be shown: the answer is one
-// about the log of before.
+// H15: the destination changes its leader and loses the end of the rebuilt log, while the source is asked whether that log may be shown.
+// The response then applies to the log as it was before the loss.
 func TestH15SwitchOvertakenByALeader(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
@@ -344,10 +341,10 @@ func TestH15SwitchOvertakenByALeader(t *testing.T) {
 	})
 }
 
-// H15: a topic of which only the end is written once more, as a late write lies
-// behind it, takes its place with a cut only when all of it was copied from the
-// source: of what stays the cleaner here took values for later ones that go.
-func TestH15KeptFrontDoesNotOutliveACut(t *testing.T) {
+// H15: only the end of a topic is rebuilt, because a delayed write follows it. The rebuilt log may replace the old one together with a
+// truncation only if all of it was copied from the source. In the part that stays, the cleaner here has removed values in favour of later
+// ones that the truncation hides.
+func TestH15KeptFrontDoesNotOutliveATruncation(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := shadowed(t, 4, 2)
 		b.phys.with("t", 0, func(l *fakeLog) {

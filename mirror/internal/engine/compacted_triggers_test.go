@@ -68,9 +68,8 @@ func TestH1SourceLosesWhatLanded(t *testing.T) {
 	}
 }
 
-// H1: a late copy is found, and the owner dies before the ledger knows of it,
-// and before there was any checkpoint. The next one finds it too, whether it
-// mirrors on or stops; so does a stop of the same one that comes first.
+// H1: a delayed copy is found, and the partition's owner dies before that is in the ledger, and before there was any checkpoint. The next
+// owner finds the copy too, whether it keeps mirroring or fails over. So does the same owner, if a failover comes first.
 func TestH1LateCopyBeforeTheFirstCheckpoint(t *testing.T) {
 	for _, c := range []struct{ stop, same bool }{{}, {stop: true}, {stop: true, same: true}} {
 		stop := c.stop
@@ -120,9 +119,9 @@ func TestH1LateCopyBeforeTheFirstCheckpoint(t *testing.T) {
 	}
 }
 
-// H1: what lies dead ahead is of a branch that the source lost before it was
-// mirrored: nothing is cut, and no copy of it comes. All is mirrored anew behind it.
-func TestH1DeadAheadOfALostBranch(t *testing.T) {
+// H1: the hidden records ahead belong to a branch that the source lost before it was mirrored. Nothing is truncated, and no copy of them
+// comes. Everything is mirrored anew after them.
+func TestH1HiddenAheadOfALostBranch(t *testing.T) {
 	for _, hole := range []bool{false, true} {
 		t.Run(fmt.Sprint("hole ", hole), func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
@@ -161,9 +160,8 @@ func TestH1DeadAheadOfALostBranch(t *testing.T) {
 	}
 }
 
-// M17, H1: a topic that becomes a compacted one is written once more, as dead
-// records may lie behind live ones, also when something else is in the ledger
-// before anybody has looked.
+// M17, H1: a topic that becomes a compacted one is written once more, as hidden records may follow visible ones, also when something else
+// is in the ledger before anybody has looked.
 func TestM17CompactedWhileSomethingElseHappens(t *testing.T) {
 	// Of five records that were mirrored the source has lost three.
 	cut := func(t testing.TB) (a, b *site) {
@@ -231,8 +229,8 @@ func TestM17CompactedWhileSomethingElseHappens(t *testing.T) {
 	})
 }
 
-// M26: a mirror that was away from a compacted source for longer than that keeps
-// tombstones mirrors anew; one that was not, and cuts nothing, does not.
+// M26: a mirror that was away from a compacted source for longer than that keeps tombstones mirrors anew; one that was not, and truncates
+// nothing, does not.
 func TestM26TombstonesMissed(t *testing.T) {
 	for _, away := range []time.Duration{time.Hour, 25 * time.Hour} {
 		t.Run(away.String(), func(t *testing.T) {
@@ -272,8 +270,8 @@ func TestM26TombstonesMissed(t *testing.T) {
 	}
 }
 
-// A short failback of a compacted topic that cuts nothing copies nothing.
-func TestStartOnCompactedTopicWithoutCut(t *testing.T) {
+// A short failback of a compacted topic that truncates nothing copies nothing.
+func TestFailbackOnCompactedTopicWithoutTruncation(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.compact, b.compact = true, true
@@ -292,7 +290,7 @@ func TestStartOnCompactedTopicWithoutCut(t *testing.T) {
 	})
 }
 
-// A former source that became compacted while it was taken over has no dead records, so its stop copies nothing.
+// A former source that became compacted while it was taken over has no hidden records, so its failover copies nothing.
 func TestM17CompactedDuringATakeOver(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")

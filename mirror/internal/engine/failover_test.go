@@ -47,8 +47,8 @@ func TestE1FirstMirrorDiscardLocal(t *testing.T) {
 	})
 }
 
-// E1: a start that failed for want of --discard-local is told so afterwards, without a stop in between. Without the flag
-// nothing is dropped, however often it is tried.
+// E1: a failback that failed for want of --discard-local is repeated with the flag, without a failover in between. Without the flag nothing
+// is dropped, however often the failback is tried.
 func TestE1DiscardLocalAfterFailed(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
@@ -141,7 +141,7 @@ func TestE2E3Failback(t *testing.T) {
 	})
 }
 
-// E4: LMO, where LME alone would cut nothing.
+// E4: LMO, where LME alone would truncate nothing.
 func TestE4LMO(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
@@ -177,8 +177,8 @@ func TestM4Drill(t *testing.T) {
 	})
 }
 
-// H12: what may have been shown before a failover was cut by the failback: nobody is told to wait for it.
-func TestH12CutByFailback(t *testing.T) {
+// H12: the failback has truncated what may have been shown before the failover, so no client is told to wait for those records.
+func TestH12TruncatedByFailback(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		b.stopped()
@@ -209,7 +209,7 @@ func TestM1BumpStep(t *testing.T) {
 }
 
 // A mirror that lags has heard the source up to its end, but that is not the time from which records are missing.
-func TestAStopThatLagsSaysFromWhenRecordsAreMissing(t *testing.T) {
+func TestAFailoverThatLagsSaysFromWhenRecordsAreMissing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		for _, asked := range []bool{false, true} {
 			began := time.Now()

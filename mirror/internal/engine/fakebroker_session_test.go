@@ -12,7 +12,7 @@ type fakeSessions struct {
 	byID     map[int32]*fakeSession
 	opened   int32
 	full     bool // there is no room for another session
-	throttle bool // every answer is that of an exceeded quota
+	throttle bool // every response is that of an exceeded quota
 
 	requests, named, answered int // Fetches, and the partitions on the wire in each direction
 }

@@ -107,14 +107,12 @@ type fakeBroker struct {
 	logs   map[partkey.Key]*fakeLog
 	open   map[net.Conn]bool
 	onList func(*kmsg.ListOffsetsRequest) error // called without mu; an error hangs up
-	listed func(*kmsg.ListOffsetsRequest)       // called without mu, when the answer is made and not sent yet
-	// asked is called, without mu, when an OffsetForLeaderEpoch is answered and the
-	// answer is not sent yet.
+	listed func(*kmsg.ListOffsetsRequest)       // called without mu, when the response is made and not sent yet
+	// asked is called, without mu, when the response to an OffsetForLeaderEpoch is made and not sent yet.
 	asked  atomic.Pointer[func()]
-	stable atomic.Pointer[func()] // runs after an answer about the last stable offset is made
-	// onProduce may answer for a partition itself: code -1 closes the
-	// connection instead of answering. It is called with mu held, before the
-	// append; appended says what it did itself.
+	stable atomic.Pointer[func()] // runs after a response about the last stable offset is made
+	// onProduce may respond for a partition itself: code -1 closes the connection instead of responding. It is called with mu held, before
+	// the append; appended says what it did itself.
 	corrupt   bool // batches with a wrong CRC are left to onProduce
 	onProduce func(k partkey.Key, l *fakeLog, b protocol.Batch) (code int16, handled bool)
 	onFetch   func(req *kmsg.FetchRequest)
@@ -122,17 +120,21 @@ type fakeBroker struct {
 	// is read from a partition; with mu held.
 	breakFetch func(req *kmsg.FetchRequest) bool
 	garble     func(p int32, records []byte) []byte
-	leaveOut   map[int32]bool                                                    // partitions that a Fetch answer, given at once, says nothing of
-	hurry      bool                                                              // a Fetch is answered at once, whatever there is
-	answerMax  int                                                               // bytes of records in a Fetch answer; 0: no limit
-	cuts       bool                                                              // a Fetch answer ends at its limits, also inside a batch
-	mostOpen   int                                                               // connections; 0: no limit
-	dial       func(ctx context.Context, network, addr string) (net.Conn, error) // for a mirror
-	delay      func(kmsg.Request) time.Duration                                  // says how long an answer waits; called with mu held
-	produces   int
-	changed    chan struct{}
-	maxFetch   int16
-	sessions   fakeSessions
+	// partitions that a Fetch response, given at once, says nothing of
+	leaveOut map[int32]bool
+	// a Fetch gets its response at once, whatever there is
+	hurry     bool
+	answerMax int // bytes of records in a Fetch response; 0: no limit
+	// a Fetch response ends at its limits, also inside a batch
+	cuts     bool
+	mostOpen int                                                               // connections; 0: no limit
+	dial     func(ctx context.Context, network, addr string) (net.Conn, error) // for a mirror
+	// says how long a response waits; called with mu held
+	delay    func(kmsg.Request) time.Duration
+	produces int
+	changed  chan struct{}
+	maxFetch int16
+	sessions fakeSessions
 }
 
 func newFakeBroker(t testing.TB) *fakeBroker {

@@ -30,8 +30,7 @@ func vOf(b protocol.Batch) int64 {
 	return s.V
 }
 
-// deadBehindLive are stamped batches that lie physically behind a live batch
-// with the same records (H1).
+// deadBehindLive returns the stamped batches that physically follow a visible batch with the same records (H1).
 func (r *rig) deadBehindLive(p int32) (out []int64) {
 	r.t.Helper()
 	l := r.store.Partition("t", p).Log
@@ -193,9 +192,9 @@ func TestH11PositionSurvivesRecoveries(t *testing.T) {
 	})
 }
 
-// After a cut by the source's word the tail and the checkpoint speak of a batch
-// that is still live, and what was shown above the cut is forgotten.
-func TestCheckpointAfterCut(t *testing.T) {
+// After a truncation that the source has reported, the tail and the checkpoint refer to a batch that is still visible. What was shown above
+// the truncation point is forgotten.
+func TestCheckpointAfterTruncation(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s := newSite(t, "a")
 		src := newSite(t, "b")
@@ -252,7 +251,7 @@ func TestLedgerWriteIsMadeAgain(t *testing.T) {
 		fails.Store(2)
 		r.src.with("t", 0, func(l *fakeLog) { l.start, l.batches = 2, l.batches[2:] })
 		eventually(t, "asked once", func() bool { return fails.Load() < 2 })
-		// The source falls silent, so that no later answer brings the start up again.
+		// The source falls silent, so that no later response brings the start up again.
 		r.src.with("t", 0, func(*fakeLog) { r.src.breakFetch = func(*kmsg.FetchRequest) bool { return true } })
 		eventually(t, "start", func() bool { return r.store.Partition("t", 0).Log.Start == 2 })
 	})
@@ -314,8 +313,7 @@ func TestEpochFencingEndsAfterFailedWrite(t *testing.T) {
 	})
 }
 
-// A request above the destination's socket.request.max.bytes is answered by
-// nothing but a closed connection.
+// The destination closes the connection, without a response, on a request above its socket.request.max.bytes.
 func TestRequestTooLarge(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {

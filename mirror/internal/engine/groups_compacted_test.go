@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// H13, H15, M23: while a compacted topic is mirrored anew groups are held to what
-// is shown, and the switch is no cut.
+// H13, H15, M23: while a compacted topic is mirrored anew, groups' offsets are limited to the visible log. Replacing the log doesn't count
+// as a truncation.
 func TestH15GroupsWhileMirroredAnew(t *testing.T) {
 	commit := func(at int64, e int32) groups.Offset { return groups.Offset{At: at, Epoch: e} }
 	for name, stop := range map[string]bool{"switched": false, "stopped before that": true} {
@@ -29,7 +29,7 @@ func TestH15GroupsWhileMirroredAnew(t *testing.T) {
 				var part groups.Partition
 				var at groups.Bounds
 				var cycle int32
-				look := func(end int64) { // what was appended is shown before its answer has come
+				look := func(end int64) { // what was appended is shown before its response has come
 					t.Helper()
 					eventually(t, "bounds", func() (ok bool) {
 						var why groups.Reason

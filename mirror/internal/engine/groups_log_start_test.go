@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// gatedSites are a source with six records, and a site that has mirrored them and whose gate the test opens by hand.
+// gatedSites are a source with six records, and a site that has mirrored them and whose new log starts the test permits by hand.
 func gatedSites(t testing.TB) (a, b *site) {
 	a, b, _ = txnSites(t)
 	b.lastGroups = func(context.Context, partkey.Key, groups.Bounds) error { return nil }
@@ -35,7 +35,7 @@ func (s *site) purge(more int, start int64) {
 	})
 }
 
-// holdsStart waits until the site asks the gate for a log start, and checks the one that it shows meanwhile.
+// holdsStart waits until the site asks for permission to advance its log start, and checks the log start that the site shows meanwhile.
 func (s *site) holdsStart(next, shown int64) {
 	s.t.Helper()
 	eventually(s.t, "a start at the gate", func() bool {
@@ -70,7 +70,7 @@ func TestR9LogStartPassesTheGate(t *testing.T) {
 	})
 }
 
-func TestLogStartThatPassesAtTheStop(t *testing.T) {
+func TestLogStartThatPassesAtTheFailover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
 		b.lastGroups = func(_ context.Context, _ partkey.Key, final groups.Bounds) error {
@@ -87,8 +87,8 @@ func TestLogStartThatPassesAtTheStop(t *testing.T) {
 	})
 }
 
-// A start that has passed while the source's was ahead again takes effect only with the stop.
-func TestNoGroupIsLeftBelowTheStartOfAStop(t *testing.T) {
+// A log start that was permitted while the source's was ahead again takes effect only with the failover.
+func TestNoGroupIsLeftBelowTheLogStartOfAFailover(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := gatedSites(t)
@@ -131,7 +131,7 @@ func TestR9OutOfRangeWaitsForTheGate(t *testing.T) {
 	}
 }
 
-// A failback has cut records that both sides had, and the source has deleted them since, as Kafka Streams does.
+// A failback has truncated records that both sides had, and the source has deleted them since, as Kafka Streams does.
 func TestR9GateHearsOfAStartAboveARefill(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {

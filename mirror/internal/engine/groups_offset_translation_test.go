@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// Where share groups stand in the destination's own log, and back: in the middle of batches, over batches that are dead
-// (answers were lost), over several generations, at the end and beyond the start.
+// Share groups' positions are translated to the destination's own log and back: in the middle of batches, across batches that are hidden
+// because responses were lost, across several generations, at the end and beyond the start.
 func TestPlacesInTheOwnLog(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
@@ -64,7 +64,7 @@ func TestPlacesInTheOwnLog(t *testing.T) {
 			require.Equal(t, live[next].p, at, "of %d", v)
 		}
 		next = 0
-		for p := range end { // dead ones too
+		for p := range end { // hidden ones too
 			for next < len(live) && live[next].p < p {
 				next++
 			}

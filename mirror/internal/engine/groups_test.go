@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// A last sync lowers commits to the start of the native span. That is right only
-// for a span that this stop has opened, and not for one that holds local records.
+// A last sync lowers commits to the start of the native span. That is right only for a span that this failover has opened, and not for one
+// that holds local records.
 func TestLastGroupsOnlyForANewSpan(t *testing.T) {
 	mirrored, err := (&epoch.Log{}).Restart(0, 0, 0, 0)
 	require.NoError(t, err)

@@ -55,9 +55,9 @@ func lateWrite(t testing.TB, compacted bool) {
 	require.GreaterOrEqual(t, len(r.store.Partition("t", 0).Log.Spans), 2)
 }
 
-// H12: a batch lands and may be read at once, its answer is lost, and the generation that begins then says that it is
-// dead. What it reached to counts as shown all the same, from before the batch was sent; a new owner doesn't know until
-// the source has told it its end. After a cut nothing above it counts. (TestSoak, seed 101.)
+// H12: a batch lands and may be read at once. Its response is lost, and the generation that then begins hides the batch. The batch's
+// offsets still count as shown, from before it was sent. A new owner doesn't know how far that goes until it has the source's end offset.
+// After a truncation, nothing above the truncation point counts. (TestSoak, seed 101.)
 func TestH12WhatMayHaveBeenShown(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
@@ -95,7 +95,7 @@ func TestH12SourceThatLags(t *testing.T) {
 	cp, ok := p.checkpointOf(s, false, false)
 	require.True(t, ok)
 	require.EqualValues(t, -1, cp.SourceEnd)
-	p.pipe.Advance(pipeline.Done{TruncatedAt: new(int64(8)), ReplacedLog: true}) // publishes, as the source's answer does
+	p.pipe.Advance(pipeline.Done{TruncatedAt: new(int64(8)), ReplacedLog: true}) // publishes, as the source's response does
 	s = p.pipe.Snapshot()
 	s.SourceEnd = 8
 	cp, ok = p.checkpointOf(s, false, false)
@@ -103,8 +103,8 @@ func TestH12SourceThatLags(t *testing.T) {
 	require.Equal(t, []int64{8, 8}, []int64{cp.EndShown, cp.SourceEnd})
 }
 
-// H2: a produce timed out, and lands before the first batch of the new generation. It must be dead there: were it sent
-// again in the same generation, the second copy would be the dead one, behind a live one.
+// H2: a produce timed out, and lands before the first batch of the new generation. It must be hidden there. If it were sent again in the
+// same generation, the second copy would be the hidden one, and would follow a visible one.
 func TestH2TimedOutIsANewGeneration(t *testing.T) {
 	for _, landed := range []bool{false, true} {
 		t.Run(fmt.Sprint(landed), func(t *testing.T) {
@@ -142,10 +142,9 @@ func TestH2TimedOutIsANewGeneration(t *testing.T) {
 	}
 }
 
-// H1: on a compacted topic a late copy behind live records makes the cleaner
-// remove those: what it copies is written once more behind it, also by the next
-// owner; what is shown stays meanwhile.
-func TestH1LateCopyBehindLive(t *testing.T) {
+// H1: on a compacted topic, a delayed copy after visible records makes the cleaner remove those records. So they are written once more
+// after the copy, also by the next owner. The visible log stays the same meanwhile.
+func TestH1LateCopyBehindVisible(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
 		r.specs[0].Compacted = true
@@ -348,9 +347,9 @@ func TestF4bIdleLoss(t *testing.T) {
 	})
 }
 
-// F4d: a cut never lands above what the destination really has. The position
-// is 7 in memory, the destination lost all but v0, the source diverges at 5.
-func TestF4dCutAboveReread(t *testing.T) {
+// F4d: a truncation never lands above what the destination really has. The position is 7 in memory, the destination lost all but v0, the
+// source diverges at 5.
+func TestF4dTruncationAboveReread(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
@@ -364,8 +363,8 @@ func TestF4dCutAboveReread(t *testing.T) {
 		r.start()
 		r.reached(0, 7)
 		r.dst.with("t", 0, func(l *fakeLog) { l.truncate(1); l.epoch = 1 })
-		// Unnoticed for now. The source lost the two markers: no live record goes, so
-		// no ULE, and the cut at 5 is decided before the loss is known.
+		// Unnoticed for now. The source lost the two markers: no visible record goes, so no ULE, and the truncation at 5 is decided before
+		// the loss is known.
 		r.src.with("t", 0, func(l *fakeLog) {
 			l.truncate(2)
 			l.append(rawBatch{base: 5, n: 1, epoch: 4}.bytes())
@@ -501,7 +500,7 @@ func TestSourceRetentionPassed(t *testing.T) {
 	})
 }
 
-// An unclean election on the source that would cut live records.
+// An unclean election on the source that would truncate visible records.
 func TestULEFails(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
@@ -541,8 +540,8 @@ func TestH17Undecided(t *testing.T) {
 	})
 }
 
-// A cut that removes no live record is no unclean election.
-func TestCutWithoutLiveRecord(t *testing.T) {
+// A truncation that removes no visible record is no unclean election.
+func TestTruncationWithoutVisibleRecord(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 1)
 		r.write(0, rawBatch{base: 0, n: 3}, rawBatch{base: 3, n: 1, pid: 4, control: true, epoch: 3})

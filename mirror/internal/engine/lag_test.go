@@ -17,8 +17,8 @@ import (
 
 // Faults that users of other tools have met (cmd/internal/test/e2e/CASES.md).
 
-// LA-11: a partition with much to catch up, whose data fills the answers, leaves room for one with little. LA-09: no
-// rack is sent, so no broker refers to a follower that may stop: the leader is read, always.
+// LA-11: a partition with much to catch up, whose data fills the responses, leaves room for one with little. LA-09: no rack is sent, so no
+// broker refers to a follower that may stop: the leader is read, always.
 func TestLA11LargePartitionsLeaveRoom(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const large = 200

@@ -92,9 +92,8 @@ func TestF7OldNativeRecordsKeepTheirEpoch(t *testing.T) {
 	})
 }
 
-// H5: the destination loses its tail below the start of a generation that a cut has
-// opened. The next one begins there too, and with it the other must go: else what
-// the cut has taken would come alive again between the two.
+// H5: the destination loses its tail below the start of a generation that a truncation has opened. The next generation begins there too,
+// and must replace the earlier one. Otherwise the truncated records between the two would become visible again.
 func TestH5EndBelowAnOlderSpan(t *testing.T) {
 	t.Parallel()
 	for _, owner := range []string{"the same", "another"} {
@@ -167,7 +166,7 @@ func TestM25ChainOfAnOldSource(t *testing.T) {
 			}
 		}
 		require.Equal(t, epoch.Native, adopted.Log.Open().Kind)
-		// 7 began with what is cut; the chain of the log that goes on has what is shared.
+		// Epoch 7 began with the truncated records. The leader epoch history of the continuing log has the shared epochs.
 		require.Equal(t, epoch.Chain{
 			{Epoch: 0, Start: 1},
 			{Epoch: 2, Start: 2},

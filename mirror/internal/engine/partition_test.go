@@ -53,8 +53,7 @@ func woken(p *Partition) bool {
 	}
 }
 
-// The destination may change its leader between the moment that a question to
-// the source is taken up and the moment that it is asked.
+// The destination may change its leader between the moment when a request to the source is prepared and the moment when it is sent.
 func TestQuestionOvertakenByALeader(t *testing.T) {
 	p := runningPartition(t)
 	job := p.state.(*running).checkSource
@@ -72,7 +71,7 @@ func TestFailedIsToldInTheEnd(t *testing.T) {
 	store.err = errors.New("the ledger is away")
 	require.NoError(t, p.nextJob()(t.Context()))
 	require.IsType(t, &failed{}, p.state)
-	require.Same(t, &p.rec.Log, p.rec.Work()) // no shadow
+	require.Same(t, &p.rec.Log, p.rec.Work()) // no log is being rebuilt
 	store.err = errors.New("the ledger is away still")
 	job := p.nextJob()
 	require.NotNil(t, job)

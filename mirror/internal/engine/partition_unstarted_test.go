@@ -14,8 +14,8 @@ import (
 	judged "github.com/lockstep-kafka/lockstep/internal/status/verdict"
 )
 
-// The monitor and the stops may ask a partition before its goroutine has read the record, or after it has failed to. Reflection
-// makes the test cover methods that are added later.
+// The monitor and the failovers may query a partition before its goroutine has read its state from the ledger, or after it has failed to.
+// Reflection makes the test cover methods that are added later.
 func TestEveryMethodWorksWithoutARecord(t *testing.T) {
 	for name, damage := range map[string]error{"not begun": nil, "unusable entry": errors.New("damaged")} {
 		takenOver := func() *Partition {

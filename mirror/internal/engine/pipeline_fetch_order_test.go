@@ -10,7 +10,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
-// Whose turn it is moves on behind those that an answer was full of.
+// The turn moves on past the partitions that filled a response.
 func TestFetchesTakeTurns(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const parts = 8
@@ -41,13 +41,13 @@ func TestFetchesTakeTurns(t *testing.T) {
 		}
 		r.src.mu.Lock()
 		defer r.src.mu.Unlock()
-		// A partition that began early may have fallen quiet. It then stands last in the first request, outside of the turn.
+		// A partition that began early may have become idle. It then stands last in the first request, outside of the turn.
 		require.Equal(t, []int32{first[1], (first[1] + 2) % parts, (first[1] + 4) % parts, (first[1] + 6) % parts}, first[1:5])
 	})
 }
 
-// The same with several topics: a request keeps to the order of the turn, so that
-// the topic whose partitions fill the answers doesn't come first each time.
+// The same with several topics: a request keeps to the order of the turn, so that the topic whose partitions fill the responses doesn't
+// come first each time.
 func TestFetchesTakeTurnsOfSeveralTopics(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const large, small, asks = 400, 4, 20

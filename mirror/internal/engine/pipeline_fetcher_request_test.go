@@ -68,7 +68,7 @@ func TestIdlePartitionsAreConfirmedWithoutBeingNamed(t *testing.T) {
 	})
 }
 
-// A throttled answer is as empty as one that confirms every partition.
+// A throttled response is as empty as one that confirms every partition.
 func TestThrottledSessionConfirmsNothing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := idleRig(t, func(*fakeBroker) {})

@@ -116,8 +116,8 @@ func TestATrickleTakesOneProduceForAllLanes(t *testing.T) {
 	})
 }
 
-// pausedTrickle writes a record to each partition every millisecond, while the destination answers nothing. It returns shortly
-// before the pause ends.
+// pausedTrickle writes a record to each partition every millisecond, while the destination doesn't respond. It returns shortly before the
+// pause ends.
 func pausedTrickle(t *bubble.T, parts int32, records int64) *rig {
 	r := newRig(t, parts)
 	r.tuning.KeepBatches = false

@@ -24,7 +24,7 @@ func TestMemoryOfManyPartitions(t *testing.T) {
 		r.memory, r.tuning.KeepBatches = 256<<10, false
 		const first = 1000 // so that all batches are of one size
 		size := rawBatch{base: first, n: 60}.bytes().Size()
-		r.src.answerMax = batches / 2 * size // they are all joined: no batch keeps an answer
+		r.src.answerMax = batches / 2 * size // they are all joined: no batch keeps a response
 		var all int64
 		for p := range int32(parts) {
 			r.write(p, rawBatch{base: first, n: 60})

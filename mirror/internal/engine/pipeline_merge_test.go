@@ -76,9 +76,8 @@ func TestMergeKeepsApart(t *testing.T) {
 	})
 }
 
-// M9: batches with holes have to be written anew in any case, so they are
-// joined, and the chain (H2) counts on from the joined one; without it the next
-// batch would be dead.
+// M9: batches with holes have to be written anew in any case, so they are joined, and the sequence of stamps (H2) counts on from the joined
+// one; without it the next batch would be hidden.
 func TestMergeHoles(t *testing.T) {
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprint("compacted=", compacted), func(t *testing.T) {
@@ -98,7 +97,7 @@ func TestMergeHoles(t *testing.T) {
 					{base: 440, n: 1, epoch: 1, pid: 7, txn: true},
 					{base: 441, n: 1, epoch: 1, pid: 7, control: true},
 					{base: 450, n: 2, epoch: 1, holes: true},
-					{base: 456, n: 2, epoch: 1, holes: true}, // an answer ends with a joined one
+					{base: 456, n: 2, epoch: 1, holes: true}, // a response ends with a joined one
 				} {
 					r.write(0, b)
 				}
@@ -111,7 +110,7 @@ func TestMergeHoles(t *testing.T) {
 					want = []int32{3 + 2 + 1 + 2, 1 + 1 + 2, 2, 2, 1, 2 + 2}
 				}
 				require.Equal(t, want, r.produced(0))
-				// Caught up: one by one, and the chain goes on.
+				// Caught up: one by one, and the sequence of stamps goes on.
 				r.write(0, rawBatch{base: 459, n: 2, epoch: 1, holes: true})
 				r.reached(0, 462)
 				r.write(0, rawBatch{base: 470, n: 1, epoch: 1})
@@ -178,7 +177,7 @@ func TestMergeCorruptSource(t *testing.T) {
 	})
 }
 
-// Where the source may lose records, a cut has to be exact: nothing is joined.
+// Where the source may lose records, a truncation has to be exact: nothing is joined.
 func TestMergeNotWithUncleanElections(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		s, src := newSite(t, "a"), newSite(t, "b")

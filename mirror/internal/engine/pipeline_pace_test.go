@@ -29,7 +29,7 @@ func TestABacklogOfFewPartitionsGetsLargerBatches(t *testing.T) {
 	})
 }
 
-// The first Fetch of a new partition asks for its share of one answer.
+// The first Fetch of a new partition asks for its share of one response.
 func TestFirstFetchAsksForLittle(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newRig(t, 4)

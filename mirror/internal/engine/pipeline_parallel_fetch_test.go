@@ -151,7 +151,7 @@ const rangeSeeds = 8
 
 func TestRandomRanges(t *testing.T) { eachSeed(t, 0, rangeSeeds, randomRanges) }
 
-// shaken is a source's log that is written, cleaned and cut while it is read in ranges.
+// shaken is a source's log that is written, cleaned and truncated while it is read in ranges.
 type shaken struct {
 	*rand.Rand
 	txns    bool
@@ -258,7 +258,7 @@ func randomRanges(tb testing.TB, seed uint64) {
 		switch s.IntN(8) {
 		case 0:
 			change(func(l *fakeLog) { l.epoch++; s.cut(l, position) })
-		case 1, 2: // a source that is a mirror itself may name an epoch before it cuts its log, so no request is fenced
+		case 1, 2: // a source that is a mirror itself may name an epoch before it truncates its log, so no request is fenced
 			change(func(l *fakeLog) { s.cut(l, position) })
 		case 3:
 			a.phys.dropConns()
@@ -308,8 +308,8 @@ func (s shaken) awaitSame(t *bubble.T, a, b *site) {
 	require.Equal(t, len(want), len(got))
 }
 
-// The time in which a Fetch waits for records must not pass for a small window.
-func TestLiveRecordsOfADistantSourceComeInOneAnswer(t *testing.T) {
+// The time in which a Fetch waits for records must not pass for a small TCP window.
+func TestLiveRecordsOfADistantSourceComeInOneResponse(t *testing.T) {
 	for _, batch := range []int{70_000, 250_000} {
 		bubble.Sub(t, strconv.Itoa(batch), func(t *bubble.T) {
 			const parts = 48 // three for each fetcher

@@ -39,7 +39,7 @@ func TestABacklogFillsADistantLink(t *testing.T) {
 				r.copies(1)
 				require.Less(t, t.Net.Carried("test", "far"), r.backlog*11/10)
 				require.LessOrEqual(t, r.open, 80)
-				if c.batch != 128_000 || c.parts == 100 { // a range of one such batch fits into the window
+				if c.batch != 128_000 || c.parts == 100 { // a range of one such batch fits into the TCP window
 					require.InEpsilon(t, tcpwindow.Stock, r.window.Bytes, 0.2)
 				}
 				time.Sleep(2 * time.Minute)

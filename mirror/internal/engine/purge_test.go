@@ -11,10 +11,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/destlog"
 )
 
-// A former source has offsets 0 to 3, two records that the failback cuts, and then the mirrored offsets 4 to 7.
-func TestAPurgeKeepsWhatIsShownAndRecentCuts(t *testing.T) {
+// A former source has offsets 0 to 3, two records that the failback hides, and then the mirrored offsets 4 to 7.
+func TestAPurgeKeepsWhatIsShownAndRecentTruncations(t *testing.T) {
 	for name, x := range map[string]struct {
-		age  time.Duration // of the records that are cut
+		age  time.Duration // of the records that are hidden
 		want map[int64]int64
 	}{
 		"a recent cut": {time.Hour, map[int64]int64{1: 0, 2: 2, 3: 2, 4: 4, 6: 4, 8: 4}},
@@ -51,7 +51,7 @@ func TestAPurgeKeepsWhatIsShownAndRecentCuts(t *testing.T) {
 	}
 }
 
-// The proxy shows the first live batch as the start. That must not lie above the source's.
+// The proxy shows the first visible batch as the start. That must not lie above the source's.
 func TestAPurgeKeepsTheBatchBeforeAHole(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")

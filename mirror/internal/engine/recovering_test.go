@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// H25: a batch that has landed without an answer is not written again, so each record keeps its offset at the brokers.
+// H25: a batch that has landed without a response is not written again, so each record keeps its offset at the brokers.
 func TestH25LandedBatchIsKept(t *testing.T) {
 	for name, x := range map[string]struct {
 		code             int16

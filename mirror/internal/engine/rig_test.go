@@ -179,7 +179,7 @@ type rig struct {
 	specs      []Spec
 	met        *Metrics
 	fenced     chan string
-	maxFrame   int32 // of the source's answers
+	maxFrame   int32 // of the source's responses
 	memory     int64
 	unlessLost func(context.Context) (context.Context, func())
 	// sourceLedger is Options.SourceLedger; nil: the source has none.
@@ -326,7 +326,7 @@ func (r *rig) view(p int32) []protocol.Batch {
 		}
 		pl, v := w.Next(b)
 		if v != epoch.Live || pl.VEnd <= l.Start {
-			continue // below the start the chain no longer speaks of them
+			continue // below the start the leader epoch history no longer covers them
 		}
 		x := append(protocol.Batch(nil), raw...)
 		if b.Flags&epoch.FlagRenumbered != 0 {
@@ -411,8 +411,8 @@ func text(t testing.TB, b protocol.Batch) string {
 	return string(strconv.AppendInt(append(s, " ..."...), b.NextOffset(), 10))
 }
 
-// checkShown checks a batch that readers get. chain is the epoch that the log's chain has for it, and shown the leader's.
-// Waits call it thousands of times, and each call of package require walks the stack.
+// checkShown checks a batch that readers get. chain is the epoch that the leader epoch history has for it, and shown the leader's. Waits
+// call it thousands of times, and each call of package require walks the stack.
 func checkShown(t testing.TB, b protocol.Batch, chain, shown int32) {
 	switch e := b.PartitionLeaderEpoch(); {
 	case !b.CheckCRC():

@@ -335,7 +335,7 @@ func (s *site) comesTo(check func() error) {
 	}.For(s.t.Context(), func(context.Context) error { return check() }))
 }
 
-// refuses waits until a start has come to nothing, for a reason with this text.
+// refuses waits until a failback has come to nothing, for a reason with this text.
 func (s *site) refuses(text string) {
 	s.t.Helper()
 	eventually(s.t, "the start is refused: "+text, func() bool {
@@ -344,8 +344,8 @@ func (s *site) refuses(text string) {
 	})
 }
 
-// gated is a reading of the source's ledger that is the true one until the
-// gate of a start has closed, r from then on.
+// gated returns a reading of the source's ledger. The reading is the true one until a failback has closed the partition to writes, and r
+// from then on.
 func (s *site) gated(r epoch.SourceRecord) func() epoch.SourceRecord {
 	return func() epoch.SourceRecord {
 		if s.rec().State == epoch.StateStopped {

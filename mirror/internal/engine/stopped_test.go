@@ -22,10 +22,9 @@ func (s *site) stayedOpen(n int) {
 	}
 }
 
-// H18 at a start: the source is a mirror itself and reached past its proxy. The
-// start is refused while the topic is still open to its writers, and goes on
-// with the proxy's address.
-func TestH18StartAtBareBrokers(t *testing.T) {
+// H18 in a failback: the source is a mirror itself, and is reached past its proxy. The failback is refused while the topic is still open to
+// its writers, and continues with the proxy's address.
+func TestH18FailbackAtBareBrokers(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		b.stopped()
@@ -51,9 +50,9 @@ func TestH18StartAtBareBrokers(t *testing.T) {
 	})
 }
 
-// A start while the source can't be asked waits: the topic stays open, a loss on the destination is still found (H4), a
-// stop takes the start back, and when the source is there again it goes on by itself.
-func TestStartWaitsForTheSource(t *testing.T) {
+// A failback waits while the source is unreachable. The topic stays writable, a loss on the destination is still found (H4), and a failover
+// cancels the failback. When the source is back, the failback continues by itself.
+func TestFailbackWaitsForTheSource(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		b.stopped()
@@ -85,9 +84,9 @@ func TestStartWaitsForTheSource(t *testing.T) {
 	})
 }
 
-// A partition that is not among the mirror's topics, as the source is away, the topic excluded or refused: it is not
-// closed to writes for a start that nobody would carry out.
-func TestStartOfWhatIsNotMirrored(t *testing.T) {
+// A partition that is not among the mirror's topics, as the source is away, the topic excluded or refused: it is not closed to writes for a
+// failback that nobody would carry out.
+func TestFailbackOfWhatIsNotMirrored(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, b := examples(t)
 		b.stopped()

@@ -25,7 +25,7 @@ type unholdable struct {
 func (c unholdable) Hold(context.Context, string) error { return c.err }
 
 // The cleaner may run after any write of the copy, so each must hold only latest values. The owner changes in between.
-func TestH1StopWithoutHoldingTheCleaner(t *testing.T) {
+func TestH1FailoverWithoutHoldingTheCleaner(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		for _, why := range []error{ErrCannotSuspendCleaner, ErrCleanerContested} {
 			a, b := newSite(t, "A"), newSite(t, "B")
@@ -79,8 +79,8 @@ func TestH1StopWithoutHoldingTheCleaner(t *testing.T) {
 	})
 }
 
-// M17: the proxy lets a topic become compacted only if it knows that nothing dead follows the live records.
-func TestAStopNotesWhereTheLiveRecordsEnd(t *testing.T) {
+// M17: the proxy lets a topic become compacted only if it knows that no hidden record follows the visible ones.
+func TestAFailoverNotesWhereTheVisibleRecordsEnd(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.write(3)

@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/groups"
 )
 
-// switchStop gives the stop of a switch, and releases it as package failover does.
+// switchStop orders the failover of a switch, and releases it as package failover does.
 func (s *site) switchStop() {
 	s.command(ledger.Command{Desired: epoch.StateStopped, CatchUp: true, By: ledger.SwitchOrigin(2)})
 	s.release()
@@ -36,8 +36,8 @@ func statesOf(records []*ledger.PartitionState) (states []ledger.State) {
 	return states
 }
 
-// Each case is played twice. The short cuts must end in the same record as an operator's stop.
-func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
+// Each case is played twice. The fast path must end in the same ledger entry as an operator's failover.
+func TestW26ACleanFailoverIsLikeAnyOther(t *testing.T) {
 	one := []ledger.State{epoch.StateStopped}
 	two := []ledger.State{epoch.StateStopping, epoch.StateStopped}
 	onLog := func(f func(*fakeLog)) func(a, b *site) { return func(_, b *site) { b.phys.with("t", 0, f) } }
@@ -76,7 +76,7 @@ func TestW26ACleanStopIsLikeAnyOther(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				if c.after != nil {
 					c.after(a, b)
-					time.Sleep(10 * time.Millisecond) // for the answer to a write
+					time.Sleep(10 * time.Millisecond) // for the response to a write
 				}
 				if !switched {
 					return b.stopped()
@@ -134,7 +134,7 @@ func TestW26ADrainedWindowIsClean(t *testing.T) {
 }
 
 // The groups' last sync is the last step before the one write.
-func TestW26AStopThatTheLedgerDoesNotKnow(t *testing.T) {
+func TestW26AFailoverThatTheLedgerDoesNotKnow(t *testing.T) {
 	for name, goOn := range map[string]func(a, b *site, synced func()){
 		"its owner dies": func(a, b *site, synced func()) {
 			b.stop()

@@ -8,9 +8,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
-// The destination's retention may empty a quiet partition before the source's does. Clients' writes must still begin
-// where the source's log ends.
-func TestAStopKeepsThePositionOfAnEmptiedLog(t *testing.T) {
+// The destination's retention may empty an idle partition before the source's does. Clients' writes must still begin where the source's log
+// ends.
+func TestAFailoverKeepsThePositionOfAnEmptiedLog(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		a.write(2)
@@ -24,7 +24,7 @@ func TestAStopKeepsThePositionOfAnEmptiedLog(t *testing.T) {
 }
 
 // Retention or DeleteRecords may have moved the log's start beyond the first span's.
-func TestAStopCopiesACompactedLogFromItsStart(t *testing.T) {
+func TestAFailoverCopiesACompactedLogFromItsStart(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		b.compact = true

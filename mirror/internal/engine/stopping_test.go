@@ -92,8 +92,8 @@ func TestStoppingSurvivesKills(t *testing.T) {
 	}
 }
 
-// A stop leaves the log as it is, so one without holes keeps its offsets.
-func TestH3StopAppendsNothing(t *testing.T) {
+// A failover leaves the log as it is, so one without holes keeps its offsets.
+func TestH3FailoverAppendsNothing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, b := examples(t)
 		b.elect()
@@ -226,8 +226,8 @@ func TestM11EndedTransactions(t *testing.T) {
 	}
 }
 
-// F1: a stop before phase one's cut leaves pairs and log alone.
-func TestF1StopBeforeTheCut(t *testing.T) {
+// F1: a failover before phase one's truncation changes neither the last mirrored epochs and offsets nor the log.
+func TestF1FailoverBeforeTheTruncation(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		_ = a
@@ -248,10 +248,9 @@ func TestF1StopBeforeTheCut(t *testing.T) {
 	})
 }
 
-// F1, H4: a stop before phase one's cut that has to open a span of its own, as the
-// epoch shown is above the native span's, when the destination has lost that
-// span's beginning meanwhile: nothing is left out before the new one.
-func TestH4StopBeforeTheCutAfterALoss(t *testing.T) {
+// F1, H4: a failover comes before phase one's truncation. It has to open a span of its own, because the epoch shown is above the native
+// span's. The destination has lost the native span's beginning meanwhile. Nothing is left out before the new span.
+func TestH4FailoverBeforeTheTruncationAfterALoss(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		_, b := examples(t)
 		pairs := b.stopped().Pairs
@@ -274,12 +273,12 @@ func TestH4StopBeforeTheCutAfterALoss(t *testing.T) {
 	})
 }
 
-// F2: epochs that were cut are not used again.
+// F2: epochs that were truncated are not used again.
 func TestF2EpochsNeverReused(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		b.stopped()
-		b.write(1) // 2(2), will be cut
+		b.write(1) // 2(2), will be truncated
 		require.Equal(t, "0(0) 1(1) 2(2)", b.dump())
 		b.want(epoch.StateMirroring)
 		b.is(epoch.StateMirroring)
@@ -291,8 +290,8 @@ func TestF2EpochsNeverReused(t *testing.T) {
 	})
 }
 
-// F6: the physical epoch changes between the re-read and STOPPED, and with it a tail is lost. The stop begins again if
-// its last look finds that. After that look, the check of the stopped log does (H4).
+// F6: the physical epoch changes between the re-read and STOPPED, and with it a tail is lost. The failover begins again if its last check
+// finds that. After that check, the check of the STOPPED log does (H4).
 func TestF6EpochChangesWhileStopping(t *testing.T) {
 	for _, when := range []string{"before the last look", "after it"} {
 		t.Run(when, func(t *testing.T) {
@@ -324,7 +323,7 @@ func TestF6EpochChangesWhileStopping(t *testing.T) {
 	}
 }
 
-// A write in flight that lands after the stop is dead.
+// A write in flight that lands after the failover is hidden.
 func TestStoppingGivesUpAWrite(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
@@ -417,8 +416,8 @@ func TestF13RecoverGoesBack(t *testing.T) {
 	})
 }
 
-// A transition whose ledger write landed although its answer was lost is acted
-// on, also where the write after it, made to find out, fails.
+// A transition whose ledger write landed although its response was lost is acted on, also where the write after it, made to find out,
+// fails.
 func TestUnknownTransitionLanded(t *testing.T) {
 	t.Parallel()
 	for fails := range 3 {
@@ -461,8 +460,8 @@ func unknownTransitionLanded(t testing.TB, fails int) {
 	b.shows("0(0) 1(0)")
 }
 
-// A stop of many partitions asks for their ends together.
-func TestStopAsksTogether(t *testing.T) {
+// A failover of many partitions asks for their ends together.
+func TestFailoverAsksTogether(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		const n = 40
 		r := newRig(t, n)

@@ -184,7 +184,7 @@ func (s fakeSpool) entries() (n int64) {
 	return n
 }
 
-// spooledAll waits until the window has nothing in memory.
+// spooledAll waits until the transaction buffer has nothing in memory.
 func (s *site) spooledAll() {
 	s.t.Helper()
 	s.holdsAll()

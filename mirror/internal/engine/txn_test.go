@@ -38,7 +38,7 @@ func TestM11OverlapWithoutABreak(t *testing.T) {
 				b.holdsAll()
 				b.reads(0, 1)
 				a.cutOff()
-				b.elect() // R3: a recovery keeps the window
+				b.elect() // R3: a recovery keeps the transaction buffer
 				r := b.stopped()
 				require.Equal(t, []int64{0, 1, 3, 7}, b.offsets())
 				require.EqualValues(t, 9, r.Pairs[0].LMO)
@@ -71,7 +71,7 @@ func TestM11HalfATransaction(t *testing.T) {
 	})
 }
 
-// T1: readers have seen a batch whose answer was lost.
+// T1: readers have seen a batch whose response was lost.
 func TestT1UnansweredWriteStays(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
@@ -166,7 +166,7 @@ func TestT6NextOwnerWithoutTheSource(t *testing.T) {
 	}
 }
 
-// R5: the window is appended, and the owner dies before STOPPED is written.
+// R5: the transaction buffer is appended, and the owner dies before STOPPED is written.
 func TestR5KilledWhileStopping(t *testing.T) {
 	t.Parallel()
 	for _, compacted := range []bool{false, true} {
@@ -204,8 +204,8 @@ func TestR5KilledWhileStopping(t *testing.T) {
 	}
 }
 
-// R5, H2: the connection breaks after a batch of the window has landed.
-func TestR5LostAnswerIsANewGeneration(t *testing.T) {
+// R5, H2: the connection breaks after a batch of the transaction buffer has landed.
+func TestR5LostResponseIsANewGeneration(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
@@ -230,7 +230,7 @@ func TestR5LostAnswerIsANewGeneration(t *testing.T) {
 }
 
 // A batch that the destination never takes must not make a failover impossible.
-func TestStopWithAWindowThatIsRefused(t *testing.T) {
+func TestFailoverWithAWindowThatIsRefused(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
@@ -252,7 +252,7 @@ func TestStopWithAWindowThatIsRefused(t *testing.T) {
 }
 
 // T8: a compacted topic is being mirrored again when the source goes.
-func TestT8StopDuringARebuild(t *testing.T) {
+func TestT8FailoverDuringARebuild(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
@@ -271,8 +271,7 @@ func TestT8StopDuringARebuild(t *testing.T) {
 	})
 }
 
-// T8: an unclean election takes records that were only in the window. It cuts
-// nothing here, so it needs no support.
+// T8: an unclean election takes records that were only in the transaction buffer. It truncates nothing here, so it needs no support.
 func TestT8ElectionInsideTheWindow(t *testing.T) {
 	t.Parallel()
 	for _, version := range []int16{11, 18} {
@@ -320,7 +319,7 @@ func TestR2MarkerThatNeverComes(t *testing.T) {
 	}
 }
 
-// T5, R7: the cut of a failback depends on what became of the transactions.
+// T5, R7: the truncation point of a failback depends on what became of the transactions.
 func TestT5Failback(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -357,7 +356,7 @@ func TestT5Failback(t *testing.T) {
 	}
 }
 
-func TestT5AbortAloneCutsNoRecord(t *testing.T) {
+func TestT5AbortAloneHidesNoRecord(t *testing.T) {
 	t.Parallel()
 	for later, cut := range map[string]int64{"b-": 0, "b- .": 2} {
 		t.Run(later, func(t *testing.T) {
@@ -382,7 +381,7 @@ func TestT5AbortAloneCutsNoRecord(t *testing.T) {
 
 // T5: a drill. The mirror is started again, and the source has committed what was
 // left out.
-func TestT5StartAgain(t *testing.T) {
+func TestT5FailbackAgain(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
@@ -397,8 +396,8 @@ func TestT5StartAgain(t *testing.T) {
 	})
 }
 
-// R3: the destination's broker is elected again and confirms a transaction's batches, which are dead. The source is
-// lost before the owner has heard of the election.
+// R3: the destination's broker is elected again and confirms a transaction's batches, which are hidden. The source is lost before the owner
+// has learned of the election.
 func TestR3ElectionThatNobodyHasSeen(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b, _ := txnSites(t)
@@ -411,7 +410,7 @@ func TestR3ElectionThatNobodyHasSeen(t *testing.T) {
 		eventually(t, "the transaction to be confirmed", func() bool {
 			return b.partition(func(p *Partition) bool { return p.syncState().Tail.Position == 4 })
 		})
-		a.play("b") // the fetch after this one trims the window
+		a.play("b") // the fetch after this one trims the transaction buffer
 		eventually(t, "the next fetch", func() bool {
 			return b.partition(func(p *Partition) bool { return p.syncState().FetchedEnd == 6 })
 		})

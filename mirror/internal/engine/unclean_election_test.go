@@ -13,8 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/bubble"
 )
 
-// both runs a test with a source that tells of a truncation in its Fetch
-// answers, and one from before Fetch v12, which must be asked.
+// both runs a test with a source that reports a truncation in its Fetch responses, and one from before Fetch v12, which must be asked.
 func both(t *testing.T, f func(t testing.TB, maxFetch int16)) {
 	for _, v := range []int16{18, 12, 11, 4} {
 		t.Run(fmt.Sprintf("fetch v%d", v), func(t *testing.T) {
@@ -121,7 +120,7 @@ func TestULESwitchIsDynamic(t *testing.T) {
 }
 
 // A broker that has lost its disk looks like an unclean election that takes the whole log.
-func TestAWholeLogIsCutOnlyOnRequest(t *testing.T) {
+func TestAWholeLogIsTruncatedOnlyOnRequest(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
 		a.write(10)
@@ -142,9 +141,8 @@ func TestAWholeLogIsCutOnlyOnRequest(t *testing.T) {
 	})
 }
 
-// Several rounds: the answered end equals our own log end and still means a cut
-// (`ule-scenario … flip`): ours has e4 to 9 and e0 to 5, the source e0 to 5 and
-// then e2.
+// Several rounds: the end offset in the response equals our own log end and still means a truncation (`ule-scenario … flip`): ours has e4
+// to 9 and e0 to 5, the source e0 to 5 and then e2.
 func TestULEFlip(t *testing.T) {
 	both(t, func(t testing.TB, maxFetch int16) {
 		a, b := newSite(t, "A"), newSite(t, "B")
@@ -171,7 +169,7 @@ func TestULEFlip(t *testing.T) {
 }
 
 // H17: the source un-decides a transaction: T is its last stable offset.
-func TestH17CutToTheStableOffset(t *testing.T) {
+func TestH17TruncationToTheStableOffset(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		b.unclean.Store(true)
@@ -195,8 +193,8 @@ func TestH17CutToTheStableOffset(t *testing.T) {
 	})
 }
 
-// Pairs are lowered with the cut, in the same write; so a later failback does
-// not believe what was cut.
+// The last mirrored epochs and offsets are lowered in the same write as the truncation, so a later failback doesn't rely on truncated
+// records.
 func TestULELowersPairs(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := examples(t)
@@ -255,7 +253,7 @@ func TestSourceChangesItsVersions(t *testing.T) {
 	})
 }
 
-// A compacted topic is mirrored anew: nothing dead stays behind what is live.
+// A compacted topic is mirrored anew: no hidden record remains after the visible ones.
 func TestULEOnCompactedTopic(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
@@ -275,9 +273,9 @@ func TestULEOnCompactedTopic(t *testing.T) {
 	})
 }
 
-// H12: what a checkpoint of before a cut says was shown does not come back with
-// the next owner: who stands there is out of range, not early.
-func TestEndShownOfBeforeTheCut(t *testing.T) {
+// H12: the next owner doesn't restore the shown end from a checkpoint that predates a truncation. A reader at that offset is out of range,
+// and is not told to wait.
+func TestEndShownOfBeforeTheTruncation(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		a, b := newSite(t, "A"), newSite(t, "B")
 		b.unclean.Store(true)

@@ -19,7 +19,7 @@ type landed struct {
 }
 
 func TestH31OnlyWhatProvablyContinuesIsKept(t *testing.T) {
-	// The live log ends at v10 and p10, under the leader epoch 1.
+	// The visible log ends at v10 and p10, under the leader epoch 1.
 	l := &epoch.Log{Spans: []epoch.Span{{Kind: epoch.Mirrored, Gen: 3, PEpoch: 1, PEnd: -1}}}
 	const more = epoch.HoleMore
 	for name, x := range map[string]struct {

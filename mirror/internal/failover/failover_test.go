@@ -39,7 +39,7 @@ type rig struct {
 	co     *Coordinator
 
 	mu      sync.Mutex
-	high    int64 // the source's end in each partition, or -1 if it doesn't answer
+	high    int64 // the source's end in each partition, or -1 if it doesn't respond
 	parts   [2]*part
 	carried []string // the topics whose configs were compared
 	silent  error
@@ -215,7 +215,7 @@ func TestPartitionsAreReleasedTogetherAtTheSourcesEnd(t *testing.T) {
 	eventually(t, "the progress is removed", func() bool { return len(ledger.FailoverProgressNote.All(r.co.View)) == 0 })
 }
 
-func TestASilentSourceHoldsUpNoStop(t *testing.T) {
+func TestASilentSourceHoldsUpNoFailover(t *testing.T) {
 	r := newRig(t)
 	r.with(func() { r.high = -1 })
 	r.stop()

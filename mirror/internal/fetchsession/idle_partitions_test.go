@@ -26,7 +26,7 @@ func keeps(t *testing.T) *talk {
 	return x
 }
 
-// hears returns what the session passes on of an answer.
+// hears returns what the session passes on of a response.
 func (x *talk) hears(t *testing.T, parts ...PartitionResponse) (news []PartitionResponse) {
 	resp := &kmsg.FetchResponse{SessionID: 42, Topics: []kmsg.FetchResponseTopic{{TopicID: [16]byte{1}, Partitions: parts}}}
 	require.NoError(t, x.Read(resp, func(i int, a *PartitionResponse) {
@@ -53,7 +53,7 @@ func TestKeptPartitionsAreNeitherNamedNorReported(t *testing.T) {
 	require.ElementsMatch(t, []int32{0, 1}, x.ask().ForgottenTopics[0].Partitions)
 }
 
-func TestAFullAnswerMustNameTheKeptPartitions(t *testing.T) {
+func TestAFullResponseMustNameTheKeptPartitions(t *testing.T) {
 	x := keeps(t)
 	x.now = x.now.Add(Lifetime)
 	require.Len(t, x.ask().Topics[0].Partitions, 2)

@@ -55,7 +55,7 @@ func withBroker(t *testing.T, addr string) {
 	v, err := conn.Version(int16(kmsg.Fetch), sessionsFrom, protocol.MaxVersion(protocol.KeyFetch))
 	require.NoError(t, err)
 
-	type ends map[int]int64 // of the partitions in an answer; nil if the session is lost
+	type ends map[int]int64 // of the partitions in a response; nil if the session is lost
 	fetch := func(s *Session, want []Partition) ends {
 		req := kmsg.NewPtrFetchRequest()
 		req.Version = v

@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/histories"
 )
 
-// groupLog is a mirrored log from 0 with a chain.
+// groupLog is a mirrored log from 0 with a leader epoch history.
 func groupLog(t require.TestingT, chain ...epoch.Entry) *epoch.Log {
 	l, err := (&epoch.Log{}).Restart(0, 0, 0, 0)
 	require.NoError(t, err)
@@ -30,7 +30,7 @@ func at(l *epoch.Log, end int64) *Bounds {
 func TestGroupDecisions(t *testing.T) {
 	chain := []epoch.Entry{{Epoch: 2, Start: 0}, {Epoch: 4, Start: 100}, {Epoch: 6, Start: 995}}
 	l := groupLog(t, chain...)
-	cutLog, err := l.CutLive(500, 2000, 0, 1) // was 1040 long; epoch 6 is gone with the cut
+	cutLog, err := l.CutLive(500, 2000, 0, 1) // was 1040 long; epoch 6 is gone with the truncation
 	require.NoError(t, err)
 	started := *l
 	started.Start = 300
@@ -150,9 +150,8 @@ func TestGroupDecisions(t *testing.T) {
 	}
 }
 
-// A native span that a failback has cut is known from the ledger alone, also
-// after a restart (H13 ii).
-func TestH13CutOfNativeSpan(t *testing.T) {
+// A native span that a failback has truncated is known from the ledger alone, also after a restart (H13 ii).
+func TestH13TruncationOfNativeSpan(t *testing.T) {
 	l := groupLog(t, epoch.Entry{Epoch: 4, Start: 0})
 	native, err := l.OpenNative(100, 111, 0, 1000)
 	require.NoError(t, err)
@@ -168,7 +167,7 @@ func TestH13CutOfNativeSpan(t *testing.T) {
 	var q Partition
 	q.Update(*at(whole, 200), 0, 1)
 	require.EqualValues(t, -1, q.LowestTruncation(0, Offset{115, -1}), "nothing was cut")
-	// And a cut between two looks.
+	// And a truncation between two readings.
 	var r Partition
 	r.Update(*at(native, 120), 0, 1)
 	r.Update(*at(back, 105), 0, 2)
@@ -178,7 +177,7 @@ func TestH13CutOfNativeSpan(t *testing.T) {
 	require.EqualValues(t, -1, r.LowestTruncation(2, Offset{120, -1}))
 }
 
-// A failback cuts to 80 for a transaction's sake, although both clusters agree up to 100.
+// A failback truncates to 80 for a transaction's sake, although both clusters agree up to 100.
 func TestR7GroupsInsideTheRefillStay(t *testing.T) {
 	l := groupLog(t, epoch.Entry{Epoch: 4, Start: 0})
 	back, err := l.CutLive(80, 131, 1, 1)
@@ -270,7 +269,7 @@ func (w *groupWorld) follow() {
 	}
 }
 
-// newGeneration: a take-over, nothing is cut.
+// newGeneration: a take-over, nothing is truncated.
 func (w *groupWorld) newGeneration() {
 	if w.log.Open().VStart == int64(len(w.mine)) {
 		return
@@ -347,9 +346,8 @@ func (w *groupWorld) sync() {
 		}
 	}
 	if d.Commit {
-		// Never a step back but above a cut, or to where the source's group continues,
-		// which an end that lags does not change (M23). A client's commit goes back only
-		// if the source's group has moved after the last look before it.
+		// An offset goes back only from above a truncation point, or to where the source's group continues, which an end that lags does not
+		// change (M23). A client's commit goes back only if the source's group has moved after the last reading before it.
 		sourceIsLower := w.commit.At < was.At || d.To.At < b.End
 		clientHasLastWord := w.own && w.ownIsLast
 		fell := sourceIsLower && !clientHasLastWord

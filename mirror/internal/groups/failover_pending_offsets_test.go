@@ -41,8 +41,8 @@ func (r *groupRig) request(seq int64, force bool) {
 	r.put(groupreport.RequestNote.New("in", groupreport.Request{Seq: seq, Until: r.clock.Add(time.Minute), Force: force}))
 }
 
-// The source's log ends where the copy's does, because a failback has cut the output of the group's last commit.
-func TestR9OutputThatAFailbackHasCutIsStillMissing(t *testing.T) {
+// The source's log ends where the copy's does, because a failback has hidden the output of the group's last commit.
+func TestR9OutputThatAFailbackHasHiddenIsStillMissing(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.stop()
@@ -59,7 +59,7 @@ func TestR9OutputThatAFailbackHasCutIsStillMissing(t *testing.T) {
 	})
 }
 
-func TestR9OutputArrivesAfterTheStop(t *testing.T) {
+func TestR9OutputArrivesAfterTheFailover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.process(20)
@@ -72,7 +72,7 @@ func TestR9OutputArrivesAfterTheStop(t *testing.T) {
 }
 
 // The way back would otherwise take the original for a client's own, and bring it back after a deletion.
-func TestAnOffsetThatArrivesAfterTheStopIsACopy(t *testing.T) {
+func TestAnOffsetThatArrivesAfterTheFailoverIsACopy(t *testing.T) {
 	for name, restart := range map[string]bool{"the same owner": false, "another owner": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
@@ -96,7 +96,7 @@ func TestAnOffsetThatArrivesAfterTheStopIsACopy(t *testing.T) {
 	}
 }
 
-func TestR9OutputLeftOutByTheStop(t *testing.T) {
+func TestR9OutputLeftOutByTheFailover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.process(20)
@@ -143,7 +143,7 @@ func TestOwedBeyondOneNote(t *testing.T) {
 	})
 }
 
-func TestReportOfAnEarlierStop(t *testing.T) {
+func TestReportOfAnEarlierFailover(t *testing.T) {
 	first := stoppedLog(t)
 	rep := &groupreport.Report{Failover: groupreport.FailoverOf(first)}
 	require.True(t, rep.Describes(first))

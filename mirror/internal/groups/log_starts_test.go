@@ -101,7 +101,7 @@ func TestAPausedPartitionHoldsNoOvertakenOne(t *testing.T) {
 	})
 }
 
-func TestR9LogStartAtTheStop(t *testing.T) {
+func TestR9LogStartAtTheFailover(t *testing.T) {
 	for name, x := range map[string]struct {
 		change func(*groupRig, *Bounds)
 		want   int64
@@ -147,7 +147,7 @@ func TestDeletedTopicHoldsNoGroup(t *testing.T) {
 }
 
 // A partition has been FAILED for long, while no group committed.
-func TestFailedPartitionHoldsNoGroupAtTheStop(t *testing.T) {
+func TestFailedPartitionHoldsNoGroupAtTheFailover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.purge(output, 1, 0)

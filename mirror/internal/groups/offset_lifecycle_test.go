@@ -137,7 +137,7 @@ func TestCommitAheadIsATrouble(t *testing.T) {
 	}
 }
 
-func TestSkipAtTheStop(t *testing.T) {
+func TestSkipAtTheFailover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newPipeline(t)
 		r.commit(r.a, "later", "in", 0, 10, 0)
@@ -303,7 +303,7 @@ func TestGroupDeletedHereIsWrittenAgain(t *testing.T) {
 	})
 }
 
-func TestStopCarriesADeletion(t *testing.T) {
+func TestFailoverCarriesADeletion(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		for _, mayDelete := range []bool{true, false} {
 			r := newPipeline(t)
@@ -349,7 +349,7 @@ func TestFailbackCarriesADeletion(t *testing.T) {
 }
 
 // A switch, the way back and another switch may all fall between two cycles.
-func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
+func TestSecondFailoverCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "in")
 		r.reach = map[partkey.Key]CopyProgress{}
@@ -361,7 +361,7 @@ func TestSecondStopCarriesADeletionOfWhatWasCarriedBack(t *testing.T) {
 }
 
 // The source is lost right after a failback, before its groups were read again.
-func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
+func TestOffsetsFromBeforeAFailoverDoNotComeBack(t *testing.T) {
 	for name, seen := range map[string]bool{"a cycle has seen the failback": true, "none has": false} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *bubble.T) {
@@ -383,7 +383,7 @@ func TestOffsetsFromBeforeAStopDoNotComeBack(t *testing.T) {
 	}
 }
 
-// A failback aligns its partitions one after the other, and the source's ledger may not answer at first.
+// A failback aligns its partitions one after the other, and the source's ledger may not be readable at first.
 func TestLatePartitionCarriesADeletion(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r, other := newGroupRig(t, 2, "in"), newGroupRig(t, 1, "in")
@@ -433,7 +433,7 @@ func TestHangingCoordinatorHoldsNoOtherGroup(t *testing.T) {
 		r.commit(r.a, other, "in", 0, 20, 0)
 		r.dst.ControlKey(int16(kmsg.OffsetFetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			r.dst.KeepControl()
-			return nil, nil, req.(*kmsg.OffsetFetchRequest).Groups[0].Group == other // handled, and never answered
+			return nil, nil, req.(*kmsg.OffsetFetchRequest).Groups[0].Group == other // handled, without ever sending a response
 		})
 		behind := r.stop().Behind
 		require.Len(t, behind, 1)

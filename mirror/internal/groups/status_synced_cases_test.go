@@ -44,7 +44,7 @@ func (r *groupRig) vouchesOnlyOnceHere(tell func(), groups ...string) {
 	r.t.Fatal("the sync has not vouched for the commits")
 }
 
-// Polling finds a new group only in the next listing, however lately the source has answered other requests.
+// Polling finds a new group only in the next listing, however lately the source has responded to other requests.
 func TestANewGroupIsNotVouchedForUnlisted(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
@@ -56,7 +56,7 @@ func TestANewGroupIsNotVouchedForUnlisted(t *testing.T) {
 }
 
 // The records of a commit may arrive after the cycle has looked at the partition's end.
-func TestAnOffsetThatWasCutToAnOldEndIsNotVouchedFor(t *testing.T) {
+func TestAnOffsetThatWasLoweredToAnOldEndIsNotVouchedFor(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 1, "t")
 		r.commit(r.a, "g", "t", 0, 1000, 0)

@@ -42,7 +42,7 @@ type groupRig struct {
 	reach    map[partkey.Key]CopyProgress
 	notes    sync.Map
 	warnings string
-	starts   map[partkey.Key]int64 // that have passed the gate
+	starts   map[partkey.Key]int64 // log starts that have been permitted
 }
 
 func newGroupRig(t testing.TB, partitions int32, topics ...string) *groupRig {
@@ -356,7 +356,7 @@ func TestGroupBadOnes(t *testing.T) {
 	})
 }
 
-// corrupt changes what the source answers for some groups.
+// corrupt changes what the source returns for some groups.
 func (r *groupRig) corrupt(bad map[string]func(*kmsg.OffsetFetchResponseGroup)) {
 	in := fakeClient(r.t, r.src, kgo.ClientID("inner"))
 	r.src.ControlKey(int16(kmsg.OffsetFetch), func(kreq kmsg.Request) (kmsg.Response, error, bool) {
@@ -513,7 +513,7 @@ func TestGroupShareNamed(t *testing.T) {
 		r.src.ControlKey(int16(kmsg.ListGroups), func(kreq kmsg.Request) (kmsg.Response, error, bool) {
 			r.src.KeepControl()
 			if len(kreq.(*kmsg.ListGroupsRequest).TypesFilter) > 0 {
-				return nil, nil, false // our own question
+				return nil, nil, false // our own request
 			}
 			all := kmsg.NewPtrListGroupsRequest()
 			all.TypesFilter = []string{"classic", "consumer"}
@@ -557,8 +557,8 @@ func TestGroupShareNamed(t *testing.T) {
 	})
 }
 
-// A stop interrupts a cycle at any moment, and the other partitions' groups go on following.
-func TestGroupCyclesGoOnAfterAStop(t *testing.T) {
+// A failover interrupts a cycle at any moment, and the other partitions' groups go on following.
+func TestGroupCyclesGoOnAfterAFailover(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		r := newGroupRig(t, 2, "t")
 		r.s.now = time.Now
@@ -585,7 +585,7 @@ func fakeClient(t testing.TB, c *kfake.Cluster, o ...kgo.Opt) *kgo.Client {
 
 var eventually = await.Poll{Every: 10 * time.Millisecond, Limit: time.Minute}.Eventually
 
-// requireLast is for a stop that is not due, whose notes the sync stores itself.
+// requireLast is for a failover that is not due, whose ledger notes the sync stores itself.
 func requireLast(ctx context.Context, t testing.TB, s *Sync, k partkey.Key, b Bounds) {
 	t.Helper()
 	notes, err := s.LastSync(ctx, k, b)

@@ -238,9 +238,8 @@ func TestOwnerSameInstanceID(t *testing.T) {
 	})
 }
 
-// A join that was given up is answered after the one sent for it, or after the
-// process that sent it was killed: then the coordinator says that another member
-// has our instance.id, and there is none. It is joined again.
+// A join that was given up gets its response after the one sent for it, or after the process that sent it was killed: then the coordinator
+// says that another member has our instance.id, and there is none. It is joined again.
 func TestOwnerReplacedByItself(t *testing.T) {
 	onCluster(t, func(t testing.TB) {
 		seed := ownerCluster(t)

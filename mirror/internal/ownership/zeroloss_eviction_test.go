@@ -26,7 +26,7 @@ func urgent() MemberOptions {
 	return MemberOptions{SessionTimeout: DefaultSessionTimeout, Urgent: func() bool { return true }}
 }
 
-// sharing returns two members that have half each, and a cluster that answers nothing until the time in stalls.
+// sharing returns two members that have half each, and a cluster that doesn't respond until the time in stalls.
 func sharing(t *bubble.T, first MemberOptions) (a, b *ownerRun, stalls *atomic.Int64) {
 	fake, stalls := fakekafka.Start(t, kfake.NumBrokers(1)), &atomic.Int64{}
 	require.NoError(t, ledger.EnsureTopic(t.Context(), kadm.NewClient(fakekafka.ClientAt(t, fake.ListenAddrs())), 0))

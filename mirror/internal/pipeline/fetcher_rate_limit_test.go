@@ -24,7 +24,7 @@ func TestBacklogsAndLivePartitionsTakeTurns(t *testing.T) {
 		for _, a := range list {
 			order = append(order, a.index)
 		}
-		c.chargeResponse(list, 0, now) // the first one has filled the answer
+		c.chargeResponse(list, 0, now) // the first one has filled the response
 		return order
 	}
 	for _, want := range [][]int{{0, 2, 3}, {1}, {2, 3, 0}, {1}, {3, 0, 2}} {

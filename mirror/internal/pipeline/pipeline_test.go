@@ -21,7 +21,7 @@ import (
 )
 
 // With one batch unanswered, a second one could land in its place (M21).
-func TestOneBatchIsInFlightAndTheTailFollowsItsAnswer(t *testing.T) {
+func TestOneBatchIsInFlightAndTheTailFollowsItsResponse(t *testing.T) {
 	p := queued(t)
 	for i := range int64(3) {
 		it := p.sends()
@@ -79,7 +79,7 @@ func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 	}
 }
 
-func TestAnAnswerFromBeforeAHaltDoesNotCountAfterAStart(t *testing.T) {
+func TestAResponseFromBeforeAHaltDoesNotCountAfterAStart(t *testing.T) {
 	p := flowing(t)
 	late := p.asks(t)
 	require.True(t, p.Halt())
@@ -143,7 +143,7 @@ func TestNextEpochIsAskedFor(t *testing.T) {
 	require.Nil(t, p.sends())
 	require.True(t, p.woken())
 	require.Equal(t, &Epoch{Epoch: 1}, p.Needs().Epoch)
-	require.Nil(t, p.sends()) // while the ledger's answer is awaited
+	require.Nil(t, p.sends()) // while the ledger's response is awaited
 	p.changeLog(p.log.WithEpoch(1, 0))
 	one := p.sends() // by a writer that is quicker than the owner
 	require.NotNil(t, one)
@@ -178,9 +178,8 @@ func TestAQuestionWaitsForTheQueueAndEndsWithAHalt(t *testing.T) {
 	require.Nil(t, p.Needs().EndCheck)
 }
 
-// The source may change its leader between a question and what is made of the
-// answer: the new one is asked for itself.
-func TestAnswerOvertakenByALeader(t *testing.T) {
+// The source may change its leader between a request and the handling of the response. The request is then sent to the new leader too.
+func TestResponseOvertakenByALeader(t *testing.T) {
 	p := flowing(t)
 	p.walk.Epoch = 0
 	state := func() fetchState { _, _, st := p.fetchSpec(1, false, 1<<20, time.Now()); return st }
@@ -209,7 +208,7 @@ func TestInspectWakesTheWriter(t *testing.T) {
 	require.NotNil(t, p.sends())
 }
 
-func TestStopCountsAnUnexaminedStretch(t *testing.T) {
+func TestFailoverCountsAnUnexaminedStretch(t *testing.T) {
 	p := queued(t)
 	p.lands(p.sends(), 1)
 	require.Zero(t, testutil.ToFloat64(p.met.Foreign))
@@ -271,9 +270,8 @@ func TestH12ALaggingSourceMakesNothingSure(t *testing.T) {
 	require.Equal(t, []int64{8, 8}, []int64{p.live.Tail().EverShown, p.Snapshot().MaxVisible})
 }
 
-// A destination that answers for one partition twice and for another not at all:
-// the latter would count as in flight for ever.
-func TestEachProduceIsAnsweredOnce(t *testing.T) {
+// A destination responds twice for one partition and not at all for another. The second partition would count as in flight for ever.
+func TestEachProduceGetsOneResponse(t *testing.T) {
 	var list []producePart
 	var resp kmsg.ProduceResponse
 	rt := kmsg.ProduceResponseTopic{Topic: "t"}
@@ -293,12 +291,12 @@ func TestEachProduceIsAnsweredOnce(t *testing.T) {
 	require.NotNil(t, list[1].p.inflight) // the connection counts as broken: nothing is known of it
 }
 
-// H12: after an unclean election was cut off, nothing above the cut counts as shown, before something that was sent may
-// have been: not what the source has there, of an epoch that is not in the chain yet. For OffsetForLeaderEpoch would
-// give it to the epoch before, and readers that stood above the cut would go on behind it.
+// H12: after the truncation for an unclean election, nothing above the truncation point counts as shown until a batch that was sent may
+// have been read. The source's records there don't count, because their epoch is not in the leader epoch history yet. OffsetForLeaderEpoch
+// would assign them to the epoch before, and readers that were above the truncation point would continue after them.
 func TestH12NothingIsShownBeforeItIsSent(t *testing.T) {
 	p := flowing(t)
-	p.maxVisible, p.mergeFailed = 0, true // cut to 0
+	p.maxVisible, p.mergeFailed = 0, true // truncated to 0
 	a := kmsg.NewFetchResponseTopicPartition()
 	a.HighWatermark = 5
 	a.LastStableOffset = 5
@@ -349,7 +347,7 @@ func TestFullQueueWakesItsFetcherWhenHalfEmpty(t *testing.T) {
 	}
 }
 
-// The first answers are queued before any write has shown that the destination is slow.
+// The first responses are queued before any write has shown that the destination is slow.
 func TestFirstBacklogIsMergedForASlowDestination(t *testing.T) {
 	const records = 4000 // about 80 KB
 	// backlog fetches batches from the fetch offset on, and then hears that the first write was slow.

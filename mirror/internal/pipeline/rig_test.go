@@ -53,7 +53,7 @@ type rig struct {
 	wakes jobs.WakeChan
 }
 
-// flowing returns a pipeline that has just been started on an empty log, whose chain has epoch 0.
+// flowing returns a pipeline that has just been started on an empty log, whose leader epoch history has epoch 0.
 func flowing(t testing.TB) rig {
 	t.Helper()
 	c := func() prometheus.Counter { return prometheus.NewCounter(prometheus.CounterOpts{Name: "n"}) }
@@ -97,7 +97,7 @@ func (p rig) asks(t testing.TB) *fetchPart {
 	return &fetchPart{spec: spec, token: token}
 }
 
-// answerOf is an answer of the source with this high watermark and last stable offset.
+// answerOf returns a response of the source with this high watermark and last stable offset.
 func answerOf(high, stable int64, batches ...batchtest.Batch) *kmsg.FetchResponseTopicPartition {
 	a := kmsg.NewFetchResponseTopicPartition()
 	a.HighWatermark = high
@@ -109,7 +109,7 @@ func answerOf(high, stable int64, batches ...batchtest.Batch) *kmsg.FetchRespons
 	return &a
 }
 
-// gets hands over the answer to q, in a buffer that counts against the memory.
+// gets hands over the response to q, in a buffer that counts against the memory.
 func (p rig) gets(q *fetchPart, a *kmsg.FetchResponseTopicPartition) {
 	buf := p.memory().getNoWait(p.ws.Source.Pool, len(a.RecordBatches))
 	defer buf.Release()

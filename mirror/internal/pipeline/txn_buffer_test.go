@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
-// BenchmarkWindow takes an answer of twelve batches of 25 KB into the queue: directly, and as overlapping transactions
-// through the window, which copies them twice.
+// BenchmarkWindow takes a response of twelve batches of 25 KB into the queue: directly, and as overlapping transactions through the
+// transaction buffer, which copies them twice.
 func BenchmarkWindow(b *testing.B) {
 	const writers, records = 12, 1300
 	for _, txn := range []bool{false, true} {

@@ -33,7 +33,7 @@ func TestFetchesGrowWithTheRoundTrip(t *testing.T) {
 		{1, time.Hour, all},
 		{4, 100 * time.Millisecond, 4 << 20},
 		{16, 100 * time.Millisecond, own},
-		{1000, 100 * time.Millisecond, own}, // the answer is cut at its own limit
+		{1000, 100 * time.Millisecond, own}, // the response ends at its own limit
 	} {
 		require.Equal(t, c.want, scalePartitionBytes(own, all, c.n, c.rtt), "%d partitions, %v", c.n, c.rtt)
 	}
@@ -117,9 +117,8 @@ func TestDistanceCountsFromTheFirstRequest(t *testing.T) {
 	}
 }
 
-// Over several connections each answer is a part, of what is under way and so of
-// what is held.
-func TestAnswersOverSeveralConnections(t *testing.T) {
+// With several connections, each response is only a part of the bytes in flight, and so of the memory in use.
+func TestResponsesOverSeveralConnections(t *testing.T) {
 	ws := testWorkers()
 	f := newFetcher(ws, laneKey{broker: 1}, "")
 	most := func(lanes int32) int32 { f.lanes.Store(lanes); return f.maxBytes() }

@@ -38,7 +38,7 @@ func TestWhatDecidesThePriority(t *testing.T) {
 	is(priority.Ordinary, "the key is gone")
 }
 
-// A full window goes to the spool and must be read back, for which a protected write would wait.
+// A full transaction buffer goes to the spool and must be read back, for which a protected write would wait.
 func TestWindowsOfOthersDoNotFillAProtectedOne(t *testing.T) {
 	p := flowing(t)
 	ordinary := &p.ws.Memory[priority.Ordinary].TxnBuffers
@@ -102,7 +102,7 @@ func TestABacklogGetsOnlyTheConnectionsThatTheLinkHasRoomFor(t *testing.T) {
 	const rtt = 20 * time.Millisecond
 	ws, bulk := testWorkers(), laneKey{broker: 1}
 	ws.far[1] = true
-	// after lets each connection get some answers at a number of bytes per second, and returns how many there are then.
+	// after lets each connection get some responses at a number of bytes per second, and returns how many there are then.
 	after := func(rate func(lanes int) int) int {
 		for range 5 {
 			lanes := ws.maxLanes(bulk)

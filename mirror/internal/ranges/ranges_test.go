@@ -13,12 +13,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/txnbuffer"
 )
 
-// log answers as a broker does: from the batch that has the offset or follows it, with the first batch whole and the last cut off.
+// log responds as a broker does: from the batch that has the offset or follows it, with the first batch whole and the last cut off.
 type log struct {
 	data    []byte
 	at      []int // where each batch begins, and the last one ends
 	next    []int64
-	segment int // an answer ends with its segment, which has so many batches
+	segment int // a response ends with its segment, which has so many batches
 }
 
 // maker returns a batch's size, its offsets, and the missing ones before it. part says how much of the log lies before.
@@ -45,7 +45,7 @@ func (l *log) fetch(offset int64, maxBytes int) []byte {
 	return l.data[l.at[i]:min(max(l.at[i]+maxBytes, l.at[i+1]), end)]
 }
 
-// read answers the ranges in a random order. It returns the ends of the batches that were taken, and the share of bytes fetched twice.
+// read responds to the ranges in a random order. It returns the ends of the batches that were taken, and the share of bytes fetched twice.
 func (l *log) read(t *testing.T, rnd *rand.Rand) (taken []int64, waste float64) {
 	p, answers := New(l.fetch(0, 1<<20)), map[*Range][]byte{}
 	var flying []*Range

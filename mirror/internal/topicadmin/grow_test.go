@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/mirror/internal/topicrules"
 )
 
-// Brokers answer INVALID_PARTITIONS to the slower of two instances that add the same partitions. That is a refusal only
-// if the partitions are missing.
+// Brokers return INVALID_PARTITIONS to the slower of two instances that add the same partitions. That is a refusal only if the partitions
+// are missing.
 func TestPartitionsThatAnotherInstanceAddedAreNoRefusal(t *testing.T) {
 	c := fakekafka.Start(t, kfake.NumBrokers(1), kfake.SeedTopics(3, "t"))
 	c.ControlKey(int16(kmsg.CreatePartitions), func(r kmsg.Request) (kmsg.Response, error, bool) {

@@ -8,12 +8,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/epoch"
 )
 
-// M6: retention.bytes has room for the dead batches that are still there.
-func TestM6RoomForDeadBatches(t *testing.T) {
+// M6: retention.bytes has room for the hidden batches that are still there.
+func TestM6RoomForHiddenBatches(t *testing.T) {
 	l := &epoch.Log{Spans: []epoch.Span{
-		{Kind: epoch.Mirrored, Gen: 1, VStart: 0, PStart: 10, PEnd: 110},   // 0…9 dropped, 100 live
-		{Kind: epoch.Mirrored, Gen: 2, VStart: 100, PStart: 150, PEnd: -1}, // 110…149 dead; end not known
-		{Kind: epoch.Mirrored, Gen: 3, VStart: 130, PStart: 200, PEnd: -1}, // 180…199 dead
+		{Kind: epoch.Mirrored, Gen: 1, VStart: 0, PStart: 10, PEnd: 110},   // 0…9 dropped, 100 visible
+		{Kind: epoch.Mirrored, Gen: 2, VStart: 100, PStart: 150, PEnd: -1}, // 110…149 hidden; end not known
+		{Kind: epoch.Mirrored, Gen: 3, VStart: 130, PStart: 200, PEnd: -1}, // 180…199 hidden
 	}}
 	require.EqualValues(t, 10+40+20, hiddenOffsets(l, 0))
 	require.EqualValues(t, 40+20, hiddenOffsets(l, 60))

@@ -279,8 +279,8 @@ func TestOnlyAllBrokersProveADeletion(t *testing.T) {
 	}
 }
 
-// What kept from looking at a topic is no reason to refuse its start: only what was found there is.
-func TestStartIsHeldWhenItsTopicCantBeLookedAt(t *testing.T) {
+// A failure to inspect a topic is no reason to refuse its failback. Only what an inspection has found is a reason.
+func TestFailbackIsHeldWhenItsTopicCantBeLookedAt(t *testing.T) {
 	began := time.Now()
 	for _, c := range []struct {
 		err  error

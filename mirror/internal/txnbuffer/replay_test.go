@@ -13,7 +13,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/protocol"
 )
 
-// replayed is the window that the owner of a protected partition makes of a spool, or nil.
+// replayed is the transaction buffer that the owner of a protected partition makes of a spool, or nil.
 func replayed(spool []Entry, start Start) *Buffer {
 	r := Replay{Pool: &kconn.Pool{}, Budget: &Budget{}, Start: start, PreferLongest: true}
 	for again := true; again; again = r.Restart() {
@@ -135,7 +135,7 @@ func TestReplayRefusesAnotherBranch(t *testing.T) {
 	require.False(t, (&Replay{Start: Start{Offset: 1, Epoch: 1}}).Add(entry, 0))
 }
 
-// Whatever lies in the spool, reading the window that is made of it comes to an end.
+// Whatever lies in the spool, reading the transaction buffer that is made of it comes to an end.
 func FuzzReplay(f *testing.F) {
 	f.Add(int64(0), int64(3), source{{producer: 1}, {producer: -1}, {producer: 1, marker: true}}.answer(0, 3, false).Records)
 	f.Add(int64(0), int64(9), []byte(protocol.HoleBatch(4, 9, 0)))

@@ -57,7 +57,7 @@ func (s source) committed() (offsets []int64) {
 	return offsets
 }
 
-// answer is a broker's answer with at most n batches.
+// answer returns a broker's response with at most n batches.
 func (s source) answer(from int64, n int, committed bool) Response {
 	a := Response{End: from, Committed: committed, Stable: int64(len(s)), High: int64(len(s))}
 	for i, e := range s {
@@ -99,8 +99,8 @@ func read(w *Buffer, spool []Entry, from, to int64) (offsets []int64, end int64)
 	}
 }
 
-// At any moment, what was shown and what a stop would append are together exactly
-// what had committed at the window's end (T1, T2, T4).
+// At any moment, what was shown and what a failover would append are together exactly what had committed at the transaction buffer's end
+// (T1, T2, T4).
 func TestWindowHistories(t *testing.T) {
 	histories.Check(t, func(t *rapid.T) {
 		var (
@@ -191,7 +191,7 @@ func TestWindowHistories(t *testing.T) {
 	})
 }
 
-// A broker reads the high watermark first. So an answer can call a transaction stable whose marker lies above its high watermark.
+// A broker reads the high watermark first. So a response can call a transaction stable whose marker lies above its high watermark.
 func TestOnlyALaterRequestShowsThatAMarkerIsMissing(t *testing.T) {
 	arrived := time.Unix(100, 0)
 	for asked, goesOn := range map[time.Duration]bool{-time.Second: true, time.Second: false} {

@@ -27,7 +27,7 @@ func watch(p *ProduceScanner, version int16, ids *OwnTopicIDs, frame []byte, chu
 	return nil
 }
 
-// Wherever a request is cut, kmsg reads the result as the same request, except that no topic of Lockstep's is named.
+// Wherever a request is split, kmsg reads the result as the same request, except that no topic of Lockstep's is named.
 func TestProduceChangesOnlyOwnTopics(t *testing.T) {
 	api, _ := protocol.LookupAPI(protocol.KeyProduce)
 	names := []string{
@@ -81,7 +81,7 @@ type counter struct{ ledger.RecordCount }
 func (*counter) OnWriteTopic([]byte)                   {}
 func (c *counter) OnWriteRecords(n ledger.RecordCount) { c.RecordCount = c.Plus(n) }
 
-func TestProduceCountsRecordsWhereverItIsCut(t *testing.T) {
+func TestProduceCountsRecordsWhereverItIsSplit(t *testing.T) {
 	batch := func(records int32, attributes int16) kmsg.ProduceRequestTopicPartition {
 		b := kmsg.RecordBatch{Magic: 2, Attributes: attributes, NumRecords: records, Records: make([]byte, 100)}
 		return kmsg.ProduceRequestTopicPartition{Records: b.AppendTo(nil)}
@@ -116,7 +116,7 @@ func TestProduceBoundsItsRefusals(t *testing.T) {
 	require.ErrorIs(t, watch(&ProduceScanner{}, 9, &OwnTopicIDs{}, frame, func() int { return 100 }), errTooMany)
 }
 
-// Whatever comes, the result doesn't depend on how it was cut, and Lockstep's own parser finds no topic of Lockstep's in it.
+// Whatever comes, the result doesn't depend on how it was split, and Lockstep's own parser finds no topic of Lockstep's in it.
 func FuzzProduce(f *testing.F) {
 	for _, version := range []int16{2, 8, 12} {
 		q := kmsg.ProduceRequest{

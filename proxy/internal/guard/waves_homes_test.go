@@ -118,7 +118,7 @@ func (s sourceOf) Ask(_ context.Context, _ epoch.Side, req kmsg.Request) (kmsg.R
 	return configsOf(req, "home"), nil
 }
 
-// configsOf answers each resource with one config, and denies the topic "named".
+// configsOf responds for each resource with one config, and denies the topic "named".
 func configsOf(req kmsg.Request, key string) kmsg.Response {
 	a := kmsg.NewPtrDescribeConfigsResponse()
 	for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
@@ -133,7 +133,7 @@ func configsOf(req kmsg.Request, key string) kmsg.Response {
 	return a
 }
 
-// code returns the first error code of the answer, or 0 if the request was admitted.
+// code returns the first error code of the response, or 0 if the request was admitted.
 func (f *movedFront) code(t *testing.T) int16 {
 	t.Helper()
 	Handle(f)
@@ -149,7 +149,7 @@ func (f *movedFront) code(t *testing.T) int16 {
 	return firstCode(a)
 }
 
-// firstCode returns the first error code at any level of an answer.
+// firstCode returns the first error code at any level of a response.
 func firstCode(a reflect.Value) int16 {
 	if f := a.FieldByName("ErrorCode"); f.IsValid() && f.Int() != 0 {
 		return int16(f.Int())
@@ -370,7 +370,7 @@ func TestAClientClaimsOnlyWhatItMayCreate(t *testing.T) {
 	}
 }
 
-// withRights answers as a broker does for a client that has some rights on every topic, and none on a group.
+// withRights responds as a broker does for a client that has some rights on every topic, and none on a group.
 func withRights(t *testing.T, ops int32) func(kmsg.Request) kmsg.Response {
 	return func(req kmsg.Request) kmsg.Response {
 		a, code := req.ResponseKind(), kerr.TopicAuthorizationFailed.Code

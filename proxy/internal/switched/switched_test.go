@@ -41,7 +41,7 @@ func TestNewLeaderInAFetchIsRaisedW11(t *testing.T) {
 	require.Equal(t, a.AppendTo(nil), got)
 }
 
-// No request causes a panic, and each one of a transaction that can be read gets an answer that can be read.
+// No request causes a panic, and each one of a transaction that can be read gets a response that can be read.
 func FuzzRequests(f *testing.F) {
 	for _, q := range []kmsg.Request{
 		proxytest.ProduceReq(-1, map[string][]byte{"t": proxytest.Idempotent(proxytest.Dense(f, 0, 1, 1), 7)}),

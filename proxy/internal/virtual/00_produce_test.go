@@ -84,7 +84,7 @@ func TestM14StampsFromClients(t *testing.T) {
 	require.Equal(t, before, h.Part.End())
 }
 
-// H8: a Produce answer is mapped by the span that contains its base.
+// H8: a Produce response is mapped by the span that contains its base.
 func TestH8ProduceToStopped(t *testing.T) {
 	b, h := chainBench(t)
 	h.WriteDirectly(5)

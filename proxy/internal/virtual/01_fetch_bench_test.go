@@ -10,9 +10,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// BenchmarkShow: one partition's part of a fetched answer, from the broker's
-// bytes to what the client gets: each batch judged by its stamp, and its header
-// put back. Per batch, whatever the number of records in it.
+// BenchmarkShow: one partition's part of a fetched response, from the broker's bytes to what the client gets: each batch judged by its
+// stamp, and its header put back. Per batch, whatever the number of records in it.
 func BenchmarkShow(b *testing.B) {
 	for _, records := range []int{1, 1000} {
 		b.Run(fmt.Sprintf("records=%d", records), func(b *testing.B) {

@@ -173,7 +173,7 @@ func TestLongThrottleGoesToTheClient(t *testing.T) {
 	require.Equal(t, []int64{50}, offsetsBetween(b, "", 50, 51))
 }
 
-// emptied is what Kafka 4's cleaner leaves of a batch without live records.
+// emptied is what Kafka 4's cleaner leaves of a batch without surviving records.
 func emptied(b protocol.Batch) protocol.Batch {
 	b = slices.Clone(b[:protocol.BatchHeaderSize])
 	binary.BigEndian.PutUint32(b[8:], protocol.BatchHeaderSize-12)
@@ -215,7 +215,7 @@ func TestReaderPassesAFinalMarkerAtOnce(t *testing.T) {
 	require.Equal(t, 500*time.Millisecond, b.run(proxytest.FetchOne(12, "m", [16]byte{}, 206, 1000)).took, "at the end it waits")
 }
 
-func TestWaitingReaderNoticesTheStop(t *testing.T) {
+func TestWaitingReaderNoticesTheFailover(t *testing.T) {
 	b, h := retainedLog(t)
 	b.View.Partition("m", 0).Record.State = epoch.StateStopping
 	b.onWait = func() {

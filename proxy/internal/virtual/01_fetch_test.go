@@ -15,12 +15,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// fetch runs a Fetch and returns the answer.
+// fetch runs a Fetch and returns the response.
 func (b *bench) fetch(q *kmsg.FetchRequest) *kmsg.FetchResponse {
 	return respond[*kmsg.FetchResponse](b, q)
 }
 
-// only is the answer's only partition.
+// only is the response's only partition.
 func only(t require.TestingT, r *kmsg.FetchResponse) kmsg.FetchResponseTopicPartition {
 	require.Zero(t, r.ErrorCode)
 	require.Len(t, r.Topics, 1)
@@ -45,9 +45,8 @@ func wants(topic string, partition int32, offset int64) kmsg.FetchRequestTopic {
 	return kmsg.FetchRequestTopic{Topic: topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}
 }
 
-// M3: everything behind the reader is hidden, more than one answer holds. The
-// client's incremental requests do not name the partition again, and it gets
-// there all the same.
+// M3: everything behind the reader is hidden, more than one response holds. The client's incremental requests do not name the partition
+// again, and it gets there all the same.
 func TestM3HiddenBatchesAndSessions(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
@@ -58,7 +57,7 @@ func TestM3HiddenBatchesAndSessions(t *testing.T) {
 	h.Append(1, 0)
 	b.Mirror("m", 0, h.Log)
 	w := wants("m", 0, 2)
-	w.Partitions[0].PartitionMaxBytes = 200 // two batches an answer
+	w.Partitions[0].PartitionMaxBytes = 200 // two batches in each response
 	r := b.fetch(sessionFetch(0, 0, w))
 	require.NotZero(t, r.SessionID)
 	recs, _ := readBatches(t, only(t, r).RecordBatches)
@@ -82,9 +81,9 @@ func TestM3HiddenBatchesAndSessions(t *testing.T) {
 	}
 }
 
-// M3: a cut while the client waits in a long poll, with nothing new behind it:
-// the client is fenced, and so learns of it.
-func TestM3CutDuringLongPoll(t *testing.T) {
+// M3: the log is truncated while the client waits in a long poll, and no new records follow. The client gets a fencing error, and so learns
+// of the truncation.
+func TestM3TruncationDuringLongPoll(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(5, 0)
@@ -102,7 +101,7 @@ func TestM3CutDuringLongPoll(t *testing.T) {
 	r = b.fetch(sessionFetch(r.SessionID, 1)) // the session knows what is wanted
 	require.Equal(t, kerr.FencedLeaderEpoch.Code, only(t, r).ErrorCode)
 
-	// And with the new epoch: divergence, from the virtual chain.
+	// And with the new epoch: divergence, from the leader epoch history that clients see.
 	h.SourceEpoch = 4
 	h.Append(6, 0)
 	b.Mirror("m", 0, h.Log)
@@ -142,7 +141,7 @@ func TestFetchSessions(t *testing.T) {
 	// The same epoch again, and one that is ahead.
 	require.Equal(t, kerr.InvalidFetchSessionEpoch.Code, b.fetch(sessionFetch(id, 2)).ErrorCode)
 	require.Equal(t, kerr.InvalidFetchSessionEpoch.Code, b.fetch(sessionFetch(id, 5)).ErrorCode)
-	// Forgotten: not answered any more.
+	// A forgotten partition is no longer in the responses.
 	q := sessionFetch(id, 3)
 	q.ForgottenTopics = []kmsg.FetchRequestForgottenTopic{{Topic: "m", Partitions: []int32{0}}}
 	require.Empty(t, b.fetch(q).Topics)
@@ -264,8 +263,7 @@ func TestSessionOrderRotates(t *testing.T) {
 	require.Equal(t, map[int32]bool{0: true, 1: true, 2: true}, given)
 }
 
-// H14: the high watermark is never the broker's own by its distance: dead zones
-// lie in between.
+// H14: the high watermark is never the broker's own by its distance: hidden ranges lie in between.
 func TestH14HighWatermark(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
@@ -328,7 +326,7 @@ func TestH16OpenTransactionInMirroredSpan(t *testing.T) {
 	require.Equal(t, 1, alarms)
 }
 
-func TestH16AbortedRecordsStayHiddenAfterTheStop(t *testing.T) {
+func TestH16AbortedRecordsStayHiddenAfterTheFailover(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
@@ -379,8 +377,8 @@ func TestH16LeftOutTheSecondTime(t *testing.T) {
 	require.Equal(t, 1, uncommitted)
 }
 
-// M10: one answer holds batches of one span.
-func TestM10OneSpanAnAnswer(t *testing.T) {
+// M10: one response holds batches of one span.
+func TestM10OneSpanPerResponse(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(2, 0)
@@ -595,10 +593,9 @@ func TestLogAppendTimeComesBack(t *testing.T) {
 	require.True(t, got.CheckCRC())
 }
 
-// A new generation that cuts nothing of the source's begins, while a client waits
-// in a long poll, below what the client has read, and its first batch reaches
-// over that place: the client gets that batch, and no gap. (Found by the soak
-// test: a produce of unknown outcome that readers had seen, then merged batches.)
+// A new generation that truncates nothing of the source's begins, while a client waits in a long poll, below what the client has read, and
+// its first batch reaches over that place: the client gets that batch, and no gap. (Found by the soak test: a produce of unknown outcome
+// that readers had seen, then merged batches.)
 func TestNewGenerationDuringLongPoll(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))

@@ -40,7 +40,7 @@ func (c growingCopy) denyReads() {
 	c.Broker.Deny["m"] = map[int16]int16{protocol.KeyFetch: kerr.TopicAuthorizationFailed.Code}
 }
 
-// overtake runs f while the broker's next answer is on its way.
+// overtake runs f while the broker's next response is on its way.
 func (c growingCopy) overtake(f func()) {
 	c.roundTrip = time.Millisecond
 	c.onWait = func() {
@@ -56,7 +56,7 @@ func (c growingCopy) endsAt(want int64) {
 	require.Equal(c.t, want, a.Offset)
 }
 
-func TestH34ACheckpointOvertakesTheAnswer(t *testing.T) {
+func TestH34ACheckpointOvertakesTheResponse(t *testing.T) {
 	for name, mayRead := range map[string]bool{"a consumer": true, "a monitor that may only describe": false} {
 		t.Run(name, func(t *testing.T) {
 			c := newGrowingCopy(t, 1)
@@ -72,7 +72,7 @@ func TestH34ACheckpointOvertakesTheAnswer(t *testing.T) {
 	}
 }
 
-func TestH34TheTailOvertakesTheAnswer(t *testing.T) {
+func TestH34TheTailOvertakesTheResponse(t *testing.T) {
 	c := newGrowingCopy(t, 0)
 	c.denyReads()
 	c.Append(2, 0)
@@ -112,7 +112,7 @@ func TestH34InstancesAgreeAfterAnUnnoticedElection(t *testing.T) {
 	c.Part.SetLeaderEpoch(c.Part.Epoch + 1)
 	c.Append(3, 0)
 	c.endsAt(6)
-	c.publishTail() // now this is the owner, to which the broker has confirmed the dead batch
+	c.publishTail() // now this is the owner, to which the broker has confirmed the hidden batch
 	c.endsAt(6)
 }
 

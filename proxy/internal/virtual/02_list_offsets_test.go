@@ -36,9 +36,9 @@ func offsetsOf(b *bench, version int16, timestamp int64) kmsg.ListOffsetsRespons
 	return r.Topics[0].Partitions[0]
 }
 
-// TestListOffsetsSpeaksOfTheLiveRecords: on any history, start, end, look-ups
+// TestListOffsetsSpeaksOfTheVisibleRecords: on any history, start, end, look-ups
 // by time and the maximum are those of the records that are shown.
-func TestListOffsetsSpeaksOfTheLiveRecords(t *testing.T) {
+func TestListOffsetsSpeaksOfTheVisibleRecords(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)
 		h := drawHistory(rt, b.Broker.Part("m", 0))
@@ -47,7 +47,7 @@ func TestListOffsetsSpeaksOfTheLiveRecords(t *testing.T) {
 		}
 		h.Time = 9_000_000
 		if !h.Native && rapid.Bool().Draw(rt, "farFuture") {
-			h.WriteDirectly(1) // a dead record far in the future (M8)
+			h.WriteDirectly(1) // a hidden record far in the future (M8)
 			h.Time = 1000
 			h.Append(2, 0)
 			h.Append(1, 2)
@@ -71,7 +71,7 @@ func TestListOffsetsSpeaksOfTheLiveRecords(t *testing.T) {
 	})
 }
 
-// checkOffsets asks for all that ListOffsets can say of a log with live records.
+// checkOffsets asks for all that ListOffsets can say of a log with visible records.
 func checkOffsets(rt *rapid.T, b *bench, h *proxytest.History) {
 	version := rapid.SampledFrom([]int16{1, 4, 7, 8, 11}).Draw(rt, "version")
 	check := func(what string, a kmsg.ListOffsetsResponseTopicPartition, v, ts int64, epoch int32) {
@@ -129,10 +129,9 @@ func TestLatestWhileTheOwnerWrites(t *testing.T) {
 	require.EqualValues(t, 6, a.Offset)
 }
 
-// H11: a checkpoint of before a cut says nothing of what lies above it, also when
-// the log has got as far since with a failover (found by
-// TestQuestionsAlongAHistory).
-func TestH11CheckpointOfBeforeACut(t *testing.T) {
+// H11: a checkpoint from before a truncation says nothing about the offsets above the truncation point, even if the log has grown as far
+// again after a failover (found by TestQuestionsAlongAHistory).
+func TestH11CheckpointOfBeforeATruncation(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
@@ -182,8 +181,8 @@ func TestH2LatestStopsAtGap(t *testing.T) {
 	})
 }
 
-// M7: the start shown is what the source said, even inside a batch or before
-// the first record; once retention has passed it here, the first live batch.
+// M7: the start shown is what the source said, even inside a batch or before the first record; once retention has passed it here, the first
+// visible batch.
 func TestM7LogStart(t *testing.T) {
 	b := newBench(t)
 	part := b.Broker.Part("m", 0)
@@ -203,7 +202,7 @@ func TestM7LogStart(t *testing.T) {
 	f = proxytest.FetchOne(11, "m", [16]byte{}, 4, 1000)
 	require.Equal(t, kerr.OffsetOutOfRange.Code, respond[*kmsg.FetchResponse](b, f).Topics[0].Partitions[0].ErrorCode)
 
-	h.DeleteBelow(12) // the first two live batches are gone
+	h.DeleteBelow(12) // the first two visible batches are gone
 	require.EqualValues(t, 12, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
 	f = proxytest.FetchOne(11, "m", [16]byte{}, 12, 1000)
 	p = respond[*kmsg.FetchResponse](b, f).Topics[0].Partitions[0]
@@ -321,8 +320,8 @@ func TestH11TheEndOutlastsANewGeneration(t *testing.T) {
 	}
 }
 
-// M13: ListOffsets carries the epoch of the chain, never the one shown in
-// metadata, which OffsetForLeaderEpoch would know nothing of.
+// M13: ListOffsets carries the epoch from the leader epoch history, never the one shown in metadata, which OffsetForLeaderEpoch would know
+// nothing of.
 func TestM13EpochsOfListOffsets(t *testing.T) {
 	b, _ := chainBench(t)
 	for _, ts := range []int64{protocol.TimestampLatest, protocol.TimestampEarliest, 0} {

@@ -11,10 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// M8: a dead record with a far-future timestamp is the broker's answer to every
-// look-up behind the live ones, and to -3; it is never shown, and the log behind
-// it is read once, not at every look-up.
-func TestM8DeadTimestamps(t *testing.T) {
+// M8: the broker returns a hidden record with a far-future timestamp for every look-up past the visible records, and for -3. That record is
+// never shown, and the log after it is read once, not at every look-up.
+func TestM8HiddenTimestamps(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(3, 0)
@@ -57,7 +56,7 @@ func TestM8LearnedBeforeTheDestinationLostATail(t *testing.T) {
 	h.Write(1, -1, false) // v4
 	h.Time = 3000
 	h.Write(1, -1, false) // v5
-	h.Part.Start = 3      // retention took what was mirrored, not what lies dead behind it
+	h.Part.Start = 3      // retention took what was mirrored, not the hidden records after it
 	b.Mirror("m", 0, h.Log)
 	require.EqualValues(t, 4, offsetsOf(b, 7, protocol.TimestampEarliest).Offset)
 	require.EqualValues(t, 5, offsetsOf(b, 7, 2500).Offset)
@@ -90,8 +89,8 @@ func TestM8LearnedBeforeTheDestinationLostATail(t *testing.T) {
 // M8: who fills the time index asks that one, whatever other connections make of
 // the partition's page meanwhile.
 func TestM8LookUpsByTimeAtOnce(t *testing.T) {
-	// A dead record far in the future is the broker's answer to what is asked for
-	// above the timestamp of the first live one, which is the largest.
+	// The broker returns a hidden record far in the future for any timestamp above that of the first visible record, which has the largest
+	// visible timestamp.
 	setUp := func(t *testing.T) (*bench, *proxytest.History) {
 		b := newBench(t)
 		h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
@@ -182,7 +181,7 @@ func TestM22MadeAnewWithTheSameNumbers(t *testing.T) {
 	h.Time = 1 << 50
 	h.WriteDirectly(1)
 	h.Time = 2000
-	h.Append(2, 0) // v1 and v2, where the dead ones lay
+	h.Append(2, 0) // v1 and v2, where the hidden ones lay
 	p := b.Mirror("m", 0, h.Log)
 	p.Record.Lineage = "another"
 	m := offsetsOf(b, 7, protocol.TimestampMax)
@@ -213,8 +212,7 @@ func TestM8MaximumAfterRetention(t *testing.T) {
 	}
 }
 
-// M7, M8: where DeleteRecords has cut into a batch, what it has deleted is not
-// found by time either.
+// M7, M8: where DeleteRecords has deleted part of a batch, what it has deleted is not found by time either.
 func TestM7TimesBelowTheStart(t *testing.T) {
 	for _, far := range []bool{false, true} { // with the time index
 		b := newBench(t)

@@ -22,8 +22,7 @@ func epochEnd(b *bench, version int16, epoch, current int32) kmsg.OffsetForLeade
 	return r.Topics[0].Partitions[0]
 }
 
-// A partition named twice, with different epochs, gets two answers, each from the
-// virtual chain.
+// A partition named twice, with different epochs, gets two results, each from the leader epoch history that clients see.
 func TestEpochEndsOfAPartitionNamedTwice(t *testing.T) {
 	b, _ := chainBench(t)
 	q := kmsg.NewPtrOffsetForLeaderEpochRequest()
@@ -67,7 +66,7 @@ func TestOffsetForLeaderEpoch(t *testing.T) {
 // the one shown but unknown here gets a retriable error.
 func TestH12LagIsNotDestructive(t *testing.T) {
 	b, h := chainBench(t)
-	a := epochEnd(b, 4, 8, -1) // above the chain, not above 15
+	a := epochEnd(b, 4, 8, -1) // above the leader epoch history, not above 15
 	require.Equal(t, kerr.UnknownLeaderEpoch.Code, a.ErrorCode)
 
 	asked := b.now
@@ -76,7 +75,7 @@ func TestH12LagIsNotDestructive(t *testing.T) {
 	require.EqualValues(t, -1, a.EndOffset)
 	require.True(t, b.View.ReadAt.After(asked), "answered without reading the ledger anew")
 
-	// The ledger can't be read now: no destructive answer at all.
+	// The ledger can't be read now: no destructive response at all.
 	out := proxytest.FetchOne(12, "m", [16]byte{}, 40, 1000)
 	b.onWait = func() { b.View.IsFresh = false }
 	p := respond[*kmsg.FetchResponse](b, out).Topics[0].Partitions[0]
@@ -118,9 +117,9 @@ func TestH12EndEverShown(t *testing.T) {
 		respond[*kmsg.FetchResponse](b, proxytest.FetchOne(12, "m", [16]byte{}, 10, 1000)).Topics[0].Partitions[0].ErrorCode)
 }
 
-// H12: a batch was shown, its answer was lost, and the owner, this one or the next, began a generation before it. Who
-// has read it isn't out of range and finds no truncation: its records come again. How far that can be is known when the
-// owner has asked the source for its end; until then nobody is sent away. (TestSoak, seed 101.)
+// H12: a batch was shown, its response was lost, and the partition's owner, this one or the next, began a generation before the batch. A
+// client that has read the batch isn't out of range and finds no truncation, because the records come again. How far that can go is known
+// once the owner has the source's end offset. Until then no client is reset. (TestSoak, seed 101.)
 func TestH12ShownBeforeANewGeneration(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
@@ -173,7 +172,7 @@ func TestH12ShownBeforeANewGeneration(t *testing.T) {
 			require.EqualValues(t, 9, epochEnd(b, 4, 3, -1).EndOffset)
 		})
 	}
-	// What was cut is gone for good, whatever a checkpoint of before says.
+	// Truncated records are gone for good, whatever an earlier checkpoint says.
 	lp.Checkpoint = &sure
 	lp.Record.CutAt = sure.StateEpoch + 1
 	require.Equal(t, kerr.OffsetOutOfRange.Code, code(7)) // this connection has been let wait at 8
@@ -218,8 +217,8 @@ func TestH12NobodyWaitsForEver(t *testing.T) {
 	require.EqualValues(t, 9, next)
 }
 
-// A log that was emptied has another lineage: what its checkpoints of before say was cut, and nobody is told to wait
-// for it.
+// A log that was emptied has another lineage. The records that its earlier checkpoints refer to were truncated, and no client is told to
+// wait for them.
 func TestEndShownOfBeforeTheRestart(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))

@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/producers"
 )
 
-// notedStop knows of a stop that has just happened, and of nothing else.
+// notedStop knows of a failover that has just happened, and of nothing else.
 type notedStop struct {
 	movesView
 	stop *producers.FailoverState

@@ -14,8 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// M17: deleting a mirrored topic is refused, by name and by id; the others in
-// the request go, and the answers come in the request's order.
+// M17: deleting a mirrored topic is refused, by name and by id; the others in the request go, and the results come in the request's order.
 func TestM17DeleteTopics(t *testing.T) {
 	b, h := chainBench(t)
 	a := proxytest.NewAdminBroker(t, b.Broker)
@@ -154,7 +153,7 @@ func TestM17Configs(t *testing.T) {
 	require.True(t, b.run(whole).forwarded)
 	require.True(t, b.run(incrementalReq("m", proxytest.SetConfig("cleanup.policy", "compact"))).forwarded)
 
-	// With a dead zone before live records compaction stays refused.
+	// With a hidden range before visible records compaction stays refused.
 	h.Truncate(4)
 	h.SourceEpoch = 9
 	h.Append(2, 0)

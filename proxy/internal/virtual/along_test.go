@@ -11,11 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// TestQuestionsAlongAHistory: what this instance and its connections have learned
-// of a log, at any time before, never makes an answer wrong. The history goes on
-// between the questions: cuts, losses, elections, retention, stops and starts. Two
-// connections read on from where they stood, or from anywhere; what ListOffsets
-// says is exact each time.
+// Nothing that this instance and its connections have learned of a log earlier ever makes a response wrong. Between the requests, the
+// history continues with truncations, losses, elections, retention, failovers and failbacks. Two connections read on from their positions,
+// or from anywhere. ListOffsets is exact each time.
 func TestQuestionsAlongAHistory(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)

@@ -41,9 +41,8 @@ func TestInTurn(t *testing.T) {
 	require.Equal(t, 2, ended)
 }
 
-// A request with very many partitions that are answered at once costs no stack
-// either: each of them nested in the one before would end the process, where the
-// frame is only large enough.
+// A request with very many partitions whose results are ready at once costs no stack either: each of them nested in the one before would
+// end the process, where the frame is only large enough.
 func TestManyPartitionsNeedNoStack(t *testing.T) {
 	const n = 2000
 	b := newBench(t)

@@ -10,11 +10,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// Consumers in the middle of a cut, after an unclean election on the source:
-// positions above it are never continued silently.
+// Consumers in the middle of a truncation, after an unclean election on the source: positions above the truncation point are never
+// continued silently.
 
-// cutBench has a reader's position 12, epoch 7, at the end; then the log is cut
-// to 9 while it polls, and goes on to 15 under epoch 8.
+// cutBench has a reader's position 12, epoch 7, at the end; then the log is truncated to 9 while it polls, and goes on to 15 under epoch 8.
 func cutBench(t *testing.T) (b *bench, cut func()) {
 	b, h := chainBench(t)
 	return b, func() {
@@ -33,7 +32,7 @@ func cutFetch(version int16, offset int64, current, last int32) *kmsg.FetchReque
 	return q
 }
 
-func TestM2CutWhileReading(t *testing.T) {
+func TestM2TruncationWhileReading(t *testing.T) {
 	for _, version := range []int16{9, 11, 12} {
 		b, cut := cutBench(t)
 		last := int32(-1)
@@ -66,9 +65,9 @@ func TestM2CutWhileReading(t *testing.T) {
 	}
 }
 
-// The cut comes while the broker is still asked, and its answer holds what was
-// cut: it is not shown.
-func TestM2CutBeforeTheAnswer(t *testing.T) {
+// The log is truncated while the request to the broker is in flight. The broker's response contains the truncated records, and they are not
+// shown.
+func TestM2TruncationBeforeTheResponse(t *testing.T) {
 	b, h := chainBench(t)
 	b.Broker.OnFetch = func() {
 		b.Broker.OnFetch = nil
@@ -102,7 +101,7 @@ func TestBlindReadersAreCounted(t *testing.T) {
 	only(t, b.fetch(cutFetch(4, next, -1, -1)))
 	require.Equal(t, 1, blind)
 
-	// Below the cut there is nothing to count; nor with epochs.
+	// Below the truncation point there is nothing to count; nor with epochs.
 	b, cut = cutBench(t)
 	b.h.count.MissedTruncation = func(string, int32) { blind++ }
 	only(t, b.fetch(cutFetch(4, 4, -1, -1)))

@@ -12,8 +12,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// scriptedExchange answers what a handler asks with the next of the answers,
-// each with two bytes of length before it; behind the last one the connection ends.
+// scriptedExchange responds to each request of a handler with the next scripted response. Each response is preceded by two bytes of length.
+// After the last response, the connection ends.
 type scriptedExchange struct {
 	*fakeExchange
 	answers []byte
@@ -82,8 +82,7 @@ func (x *scriptedExchange) offloaded() bool {
 	}
 }
 
-// recorded is the body of a request, and the answers that the simulated broker
-// gives to what its handler asks.
+// recorded returns the body of a request, and the responses that the simulated broker gives to its handler's requests.
 func (b *bench) recorded(req kmsg.Request) (body, answers []byte) {
 	b.Broker.Requests = nil
 	b.run(req)
@@ -94,8 +93,8 @@ func (b *bench) recorded(req kmsg.Request) (body, answers []byte) {
 	return req.AppendTo(nil), answers
 }
 
-// Whatever a client asks of a mirror topic and a broker answers: the exchange
-// ends, without a panic, and what the client gets can be read.
+// Whatever a client requests of a mirror topic and whatever a broker responds: the exchange ends, without a panic, and what the client gets
+// can be read.
 func FuzzHandlers(f *testing.F) {
 	start := func(t testing.TB, native bool) *bench {
 		b := newBench(t)

@@ -25,12 +25,12 @@ type bench struct {
 	st  *ConnState
 	// onWait runs whenever virtual time passes.
 	onWait     func()
-	onReply    func()        // runs whenever an answer is given
-	roundTrip  time.Duration // passes before each answer of the broker
+	onReply    func()        // runs whenever a response is given
+	roundTrip  time.Duration // passes before each response of the broker
 	maxFetch   int16
 	front      string
 	ledgerErr  error // of each write to the ledger
-	mostBodies int   // answers that one exchange held at once, at most
+	mostBodies int   // responses that one exchange held at once, at most
 }
 
 func newBench(t testing.TB) *bench { return newBenchOn(t, t) }
@@ -82,7 +82,7 @@ type fakeExchange struct {
 	timer []fakeTimer
 	done  *result
 
-	bodies map[*byte]bool // answers not given back yet
+	bodies map[*byte]bool // responses not given back yet
 	ends   []func()
 }
 
@@ -149,7 +149,7 @@ func (x *fakeExchange) Release(body []byte) {
 	}
 }
 
-// ready says whether a broker would answer a Fetch at once.
+// ready says whether a broker would respond to a Fetch at once.
 func (b *bench) ready(q *kmsg.FetchRequest) bool {
 	asked := b.Broker.Requests
 	defer func(f func()) { b.Broker.Requests, b.Broker.OnFetch = asked, f }(b.Broker.OnFetch)
@@ -206,7 +206,7 @@ func (x *fakeExchange) After(d time.Duration, cb func()) func() {
 
 var errStuck = errors.New("nothing left to do, and no answer")
 
-// run gives a request to the handlers and turns the loop until it is answered.
+// run gives a request to the handlers and turns the loop until there is a response.
 func (b *bench) run(req kmsg.Request) result {
 	began := b.now
 	x := b.begin(req)
@@ -258,7 +258,7 @@ func (b *bench) turn(x *fakeExchange) {
 	tm.f()
 }
 
-// ask runs a request that must be answered by the handlers.
+// respond runs a request to which the handlers must respond.
 func respond[R kmsg.Response](b *bench, req kmsg.Request) R {
 	r := b.run(req)
 	require.False(b.t, r.forwarded, "forwarded")

@@ -14,8 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// readBatches takes a partition's answer apart; every batch must be as on the
-// source: right CRC, no stamp.
+// readBatches takes a partition's response apart; every batch must be as on the source: right CRC, no stamp.
 func readBatches(t require.TestingT, records []byte) (out []proxytest.VisibleRecord, next int64) {
 	next = -1
 	for len(records) > 0 {
@@ -113,10 +112,9 @@ func drawStep(t *rapid.T, h *proxytest.History) {
 	}
 }
 
-// TestFetchShowsExactlyTheLiveRecords: whatever lies in the physical log, a
-// client that fetches from anywhere gets the live records from there on, in
-// order, each once, never anything else, and its reading ends.
-func TestFetchShowsExactlyTheLiveRecords(t *testing.T) {
+// TestFetchShowsExactlyTheVisibleRecords: whatever lies in the physical log, a client that fetches from anywhere gets the visible records
+// from there on, in order, each once, never anything else, and its reading ends.
+func TestFetchShowsExactlyTheVisibleRecords(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)
 		h := drawHistory(rt, b.Broker.Part("m", 0))
@@ -164,7 +162,7 @@ func readAll(t *rapid.T, b *bench, h *proxytest.History, id [16]byte, at int64, 
 	readSome(t, b, h, id, at, rnd, 1<<30)
 }
 
-// readSome is readAll for at most so many answers; it returns where it stands.
+// readSome is readAll for at most so many responses; it returns the position reached.
 func readSome(t *rapid.T, b *bench, h *proxytest.History, id [16]byte, at int64, rnd *rand.Rand, answers int) int64 {
 	rc := rnd.IntN(3) == 0
 	var want, got []proxytest.VisibleRecord

@@ -11,9 +11,9 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// Dead zones larger than what one request may read (and hold) are got over in
-// several requests: each goes on where the last one stopped.
-func TestM3LargeDeadZone(t *testing.T) {
+// A reader crosses a hidden range that is larger than one request may read (and buffer) in several requests. Each request continues where
+// the last one ended.
+func TestM3LargeHiddenZone(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(2, 0)

@@ -16,7 +16,7 @@ import (
 // shortestTimeout is what franz-go allows a request. Other clients allow more.
 const shortestTimeout = 10 * time.Second
 
-// offsetOrError is one partition's answer, reduced to the offset that matters.
+// offsetOrError is one partition's result, reduced to the offset that matters.
 type offsetOrError struct {
 	partition int32
 	code      int16
@@ -76,8 +76,8 @@ func deleteBelowTwo(b *bench, partitions []int32) (out []offsetOrError) {
 	return out
 }
 
-// A client names 1,000 partitions of a distant broker. It gets each answer before its timeout, in the bench's virtual
-// time, and asks again for the partitions that were put off.
+// A client names 1,000 partitions of a distant broker. It gets each result before its timeout, in the bench's virtual time, and asks again
+// for the partitions that were put off.
 func TestManyLookupsAtADistantBroker(t *testing.T) {
 	for name, c := range map[string]struct {
 		ask     func(*bench, []int32) []offsetOrError

@@ -70,8 +70,7 @@ func (c *follower) validated(h *proxytest.History) {
 	}
 }
 
-// step fetches once. branches are the sets of live records that the ledger has,
-// or had since the view last read it.
+// step fetches once. branches are the sets of visible records that the ledger has, or had since the view last read it.
 func (c *follower) step(h *proxytest.History, branches [][]proxytest.VisibleRecord, maxBytes int32) {
 	if c.validate {
 		c.validated(h)
@@ -141,10 +140,9 @@ func (c *follower) step(h *proxytest.History, branches [][]proxytest.VisibleReco
 	}
 }
 
-// told are the records that the reader has, but for those that were lost where the
-// log has a hole now: as with Kafka itself, who has no epochs of its own for all
-// that it read is sent to the hole's end, or told nothing. Such a record stays exempt if
-// the chain forgets the hole's epoch, as a follower's does that copies the log again.
+// told are the records that the reader has, but for those that were lost where the log has a hole now: as with Kafka itself, who has no
+// epochs of its own for all that it read is sent to the hole's end, or told nothing. Such a record stays exempt if the leader epoch history
+// forgets the hole's epoch, as a follower's does that copies the log again.
 func (c *follower) told(h *proxytest.History) (out []proxytest.VisibleRecord) {
 	live, chain := map[int64]bool{}, h.JoinedEpochs()
 	for _, r := range h.Visible {
@@ -165,10 +163,9 @@ func sameRecord(a, b proxytest.VisibleRecord) bool {
 	return a.V == b.V && a.Epoch == b.Epoch && a.Time == b.Time && a.Value == b.Value
 }
 
-// TestReadersOfAMovingLog: an owner that appends, is taken over, cuts, and whose
-// destination loses its tail, an instance that learns of it late, and a reader
-// in between. The reader never gets anything but a stretch of the log as the
-// ledger has, or lately had it; in the end it has exactly what is live.
+// TestReadersOfAMovingLog: an owner that appends, is taken over, truncates, and whose destination loses its tail, an instance that learns
+// of it late, and a reader in between. The reader never gets anything but a stretch of the log as the ledger has, or lately had it; in the
+// end it has exactly the visible records.
 func TestReadersOfAMovingLog(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)
@@ -222,14 +219,14 @@ func TestReadersOfAMovingLog(t *testing.T) {
 				h.SourceEpoch++
 				h.Truncate(rapid.SampledFrom(h.TruncationPoints()).Draw(rt, "cut"))
 				shown = h.VEnd
-				// The new branch begins with a record at the cut, of the new epoch.
+				// The new branch begins with a record at the truncation point, of the new epoch.
 				h.Append(1, 0)
 			case 8:
 				h.LoseAndMirrorAgain(rapid.IntRange(1, 4).Draw(rt, "lost"))
 			case 9:
 				if h.Gen() > 1 {
-					// (A view that lags takes it for live. It is what the source
-					// has, too, and this model's owner would mirror something else.)
+					// (A lagging copy of the ledger treats it as visible. It is what the source has, too, and this model's owner would
+					// mirror something else.)
 					branches = publish()
 					h.LandDelayed(rapid.Int16Range(1, h.Gen()-1).Draw(rt, "gen"), 2)
 				}

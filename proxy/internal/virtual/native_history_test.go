@@ -12,8 +12,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// Histories with native spans: what clients write while the partition is
-// STOPPED, what the destination loses of it, and the start of the mirror again.
+// Histories with native spans: what clients write while the partition is STOPPED, what the destination loses of it, and the failback.
 
 // drawNative is one step of a STOPPED partition.
 func drawNative(t *rapid.T, h *proxytest.History) {
@@ -64,7 +63,7 @@ func drawLater(t *rapid.T, h *proxytest.History) {
 	}
 }
 
-// committed is what a read_committed consumer, as Java's, keeps of an answer.
+// committed is what a read_committed consumer, as Java's, keeps of a response.
 func committed(t require.TestingT, recs []proxytest.VisibleRecord, p kmsg.FetchResponseTopicPartition) (out []proxytest.VisibleRecord) {
 	aborted := slices.Clone(p.AbortedTransactions)
 	slices.SortFunc(aborted, func(a, b kmsg.FetchResponseTopicPartitionAbortedTransaction) int {

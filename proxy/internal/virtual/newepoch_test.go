@@ -27,9 +27,9 @@ func (v *movingView) Partition(t string, p int32) *ledger.Partition {
 	return now
 }
 
-// H12: an answer is made of the ledger's chain and of the end of the log. An epoch may come into the one and its records
-// onto the other at any moment in between; they never count for the epoch before. After an unclean election whoever
-// asked in that moment was sent over them: to 8 here, where epoch 3 ends at 5 (e2e TestUncleanElection, seldom).
+// H12: a response is made from the ledger's leader epoch history and from the end of the log. Between the two readings, an epoch may be
+// added to the history and its records to the log. Those records never count for the epoch before. Otherwise, after an unclean election, a
+// client that asks at that moment skips them: to 8 here, where epoch 3 ends at 5 (e2e TestUncleanElection, seldom).
 func TestEpochThatComesWhileOneIsAskedFor(t *testing.T) {
 	moved := 0
 	for k := 1; k <= 12; k++ {

@@ -61,7 +61,7 @@ func (m *sharer) fetchRequest(most int32, acks ...acknowledgement) *kmsg.ShareFe
 	return q
 }
 
-// went reports whether the session goes on after an answer.
+// went reports whether the session goes on after a response.
 func (m *sharer) went(code int16) bool {
 	m.epoch++
 	if code != 0 {
@@ -72,7 +72,7 @@ func (m *sharer) went(code int16) bool {
 	return code == 0
 }
 
-// fetch returns the records that a client would hand to its application, and the partition's answer.
+// fetch returns the records that a client would hand to its application, and the partition's response.
 func (m *sharer) fetch(most int32, acks ...acknowledgement) (got []proxytest.VisibleRecord, a kmsg.ShareFetchResponseTopicPartition) {
 	r := respond[*kmsg.ShareFetchResponse](m.b, m.fetchRequest(most, acks...))
 	if !m.went(r.ErrorCode) || len(r.Topics) == 0 {
@@ -186,8 +186,8 @@ func drawShareStep(t *rapid.T, h *proxytest.History) {
 	}
 }
 
-// M12: two members take turns while the log grows and is cut, and the ledger reaches their proxy late. They get only
-// records that were live, each live record ends as its member has said, and the group's start reaches the log's end.
+// M12: two members take turns while the log grows and is truncated, and the ledger reaches their proxy late. They get only records that
+// were visible, each visible record ends as its member has said, and the group's start reaches the log's end.
 func TestM12ShareGroups(t *testing.T) {
 	histories.Check(t, func(rt *rapid.T) {
 		b := newBenchOn(t, rt)
@@ -295,8 +295,8 @@ func TestShareAcknowledgeRefusesWhatTheMemberLacks(t *testing.T) {
 	require.EqualValues(t, 4, m.broker.Start(m.id))
 }
 
-// An acknowledgement of a record that was cut must not count for the record that has its offset now.
-func TestShareAcknowledgementsDoNotCrossACut(t *testing.T) {
+// An acknowledgement of a record that was truncated must not count for the record that has its offset now.
+func TestShareAcknowledgementsDoNotCrossATruncation(t *testing.T) {
 	b, h, m := shareBench(t)
 	m.fetch(100)
 	h.SourceEpoch++
@@ -312,8 +312,8 @@ func TestShareAcknowledgementsDoNotCrossACut(t *testing.T) {
 	require.Equal(t, h.SourceEpoch, got[9].Epoch)
 }
 
-// The batches of a shadow are dead until it replaces the log shown. None may be acknowledged, and none may use up its
-// deliveries meanwhile.
+// The batches of a log that is being rebuilt are hidden until it replaces the visible log. None may be acknowledged, and none may use up
+// its deliveries meanwhile.
 func TestShareFetchWaitsForAShadow(t *testing.T) {
 	b, h, m := shareBench(t)
 	m.fetch(100)

@@ -19,12 +19,12 @@ import (
 	"github.com/lockstep-kafka/lockstep/proxy/internal/proxytest"
 )
 
-// H8: the broker takes a retried batch for a duplicate of one that a cut has
-// removed; of one in an older native part; or of one that was there all along.
-func TestH8DeadDuplicates(t *testing.T) {
+// H8: the broker takes a retried batch for a duplicate of one that a truncation has hidden; of one in an older native part; or of one that
+// was there all along.
+func TestH8HiddenDuplicates(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Write(3, -1, false) // v12..14, p15..17
-	h.Write(2, -1, false) // v15..16, p18..19: will be cut
+	h.Write(2, -1, false) // v15..16, p18..19: will be truncated
 	h.FailBack(15)
 	h.Append(4, 0)
 	h.FailOverLegacy(0, 100)
@@ -45,13 +45,13 @@ func TestH8DeadDuplicates(t *testing.T) {
 	a := send(7, 16)
 	require.Zero(t, a.ErrorCode)
 	require.EqualValues(t, 13, a.BaseOffset, "a true duplicate in an older native part")
-	for i, base := range []int64{18, 19, 3, 13} { // cut, cut, mirrored, foreign
+	for i, base := range []int64{18, 19, 3, 13} { // truncated, truncated, mirrored, foreign
 		a = send(7, base)
 		require.Zero(t, a.ErrorCode, "base %d", base)
 		require.Equal(t, h.Log.Open().VStart+1+int64(i), a.BaseOffset, "it is written again")
 	}
 	require.Equal(t, 4, dups)
-	a = send(-1, 18) // nobody remembers batches without a producer id: written just now, behind a cut
+	a = send(-1, 18) // nobody remembers batches without a producer id: written just now, after a truncation
 	require.Equal(t, retryLater, a.ErrorCode)
 	o := h.Log.Open()
 	a = send(7, o.PStart)
@@ -59,16 +59,15 @@ func TestH8DeadDuplicates(t *testing.T) {
 	require.Equal(t, o.VStart, a.BaseOffset)
 }
 
-// H10: the lease must be valid when the answer comes, and the span as it is then
-// counts.
-func TestH10LeaseAtTheAnswer(t *testing.T) {
+// H10: the lease must be valid when the response comes, and the span as it is then counts.
+func TestH10LeaseAtTheResponse(t *testing.T) {
 	b, h := stoppedBench(t)
 	b.Broker.DuplicateOffset = func(protocol.Batch) int64 { b.View.IsFresh = false; return -1 }
 	require.Equal(t, retryLater, produceOne(b, proxytest.Idempotent(proxytest.Dense(t, 0, 1, 5), 7)).ErrorCode)
 	h.UpdateEnd()
 	b.View.IsFresh = true
 
-	// A cut while it was under way: written, acknowledged by the broker, gone.
+	// A truncation while the write was under way: written, acknowledged by the broker, gone.
 	b.Broker.DuplicateOffset = func(protocol.Batch) int64 {
 		h.FailBack(12)
 		h.Publish(b.Destination)
@@ -82,7 +81,7 @@ func TestH10LeaseAtTheAnswer(t *testing.T) {
 	require.Equal(t, end, h.Part.End())
 }
 
-// Nobody has written since the stop, and the topic is mirrored again. Its end is still the stop's, so readers must reach that.
+// Nobody has written since the failover, and the topic is mirrored again. Its end is still the failover's, so readers must reach that.
 func TestH11HoleAfterAFailback(t *testing.T) {
 	b, h := chainBench(t)
 	h.FailOver(3, 100) // behind v12..14
@@ -107,7 +106,7 @@ func TestH11HoleAfterAFailback(t *testing.T) {
 	require.EqualValues(t, 17, next)
 }
 
-// A view that lags takes records for dead that were lost and mirrored again. Their offsets are no hole.
+// A lagging copy of the ledger treats records as hidden that were lost and mirrored again. Their offsets are no hole.
 func TestH11NoHoleWhereRecordsWereMirroredAgain(t *testing.T) {
 	for _, withEpoch := range []bool{true, false} {
 		b := newBench(t)
@@ -144,7 +143,7 @@ func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 		require.EqualValues(t, 15, p.LastStableOffset)
 		return p
 	}
-	for _, offset := range []int64{12, 12, 14, 12} { // a client may drop an answer, or seek back
+	for _, offset := range []int64{12, 12, 14, 12} { // a client may drop a response, or seek back
 		require.EqualValues(t, 7, requireMarker(t, at(offset).RecordBatches, 15).PartitionLeaderEpoch())
 	}
 	require.Empty(t, at(15).RecordBatches, "the end")
@@ -162,8 +161,8 @@ func TestH11HoleBeforeTheNativeSpan(t *testing.T) {
 	}
 }
 
-// A late write of an old owner lands in a native span (hazards, "Smaller ones"): it is dead and takes its offsets with it.
-// Readers get to the end that they are told of all the same, in both isolation levels, and over it when more is written.
+// A delayed write of an old owner lands in a native span (hazards, "Smaller ones"): it is hidden and takes its offsets with it. Readers get
+// to the end that they are told of all the same, in both isolation levels, and over it when more is written.
 func TestLateWriteAtTheEndOfANativeSpan(t *testing.T) {
 	for level := range int8(2) {
 		b, h := stoppedBench(t)
@@ -260,10 +259,9 @@ func TestH4NoHoleWhereRecordsWereLost(t *testing.T) {
 	require.EqualValues(t, 1, x.NumRecords())
 }
 
-// H4: what was passed over as dead in the native span is looked at again by the
-// next Fetch: an unclean election may have taken it, and clients have written there
-// (found by TestReadersOfAMovingLog).
-func TestH4DeadStretchIsLookedAtAgain(t *testing.T) {
+// H4: what was skipped as hidden in the native span is looked at again by the next Fetch: an unclean election may have taken it, and
+// clients have written there (found by TestReadersOfAMovingLog).
+func TestH4HiddenStretchIsLookedAtAgain(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
@@ -288,8 +286,8 @@ func TestH4DeadStretchIsLookedAtAgain(t *testing.T) {
 	require.EqualValues(t, 2, at(2)[0].V)
 }
 
-// A reader gets over a dead stretch that is longer than what one Fetch reads.
-func TestDeadStretchLongerThanAFetch(t *testing.T) {
+// A reader gets over a hidden range that is longer than what one Fetch reads.
+func TestHiddenStretchLongerThanAFetch(t *testing.T) {
 	b := newBench(t)
 	h := proxytest.NewHistory(t, b.Broker.Part("m", 0))
 	h.Append(1, 0)
@@ -379,8 +377,8 @@ func TestH4TailLostBelowNativeSpan(t *testing.T) {
 	require.GreaterOrEqual(t, p.DivergingEpoch.EndOffset, int64(0))
 }
 
-// M10: an aborted transaction whose marker was cut must not make a client drop
-// what the same producer committed in the next native span.
+// M10: an aborted transaction whose marker was truncated must not make a client drop what the same producer committed in the next native
+// span.
 func TestM10AbortedTransactionsOfOneSpan(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Transact(true, 2)
@@ -422,7 +420,7 @@ func TestM10AbortedTransactionsOfOneSpan(t *testing.T) {
 	require.EqualValues(t, h.VEnd-2, offsetsOf(b, 7, protocol.TimestampLatest).Offset, "read_committed")
 }
 
-// The joined chain: ledger below, broker above, as one.
+// The leader epoch history is joined into one: the ledger's for the lower offsets, and the broker's for the higher ones.
 func TestJoinedChain(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Write(3, -1, false) // 115@12
@@ -492,8 +490,8 @@ func TestJoinedChain(t *testing.T) {
 	require.EqualValues(t, 16, p.HighWatermark)
 }
 
-// M7: DeleteRecords on a STOPPED partition deletes what lies below the offset as
-// clients see it, wherever that is; the answer says what was asked.
+// M7: DeleteRecords on a STOPPED partition deletes what lies below the offset as clients see it, wherever that is; the response has the
+// requested offset.
 func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 	for _, c := range []struct {
 		v     int64
@@ -505,7 +503,7 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 		{v: 11, start: 11, low: 11},
 		{v: 12, start: 15, low: 12}, // over the foreign and the hidden batch
 		{v: 13, start: 16, low: 13},
-		{v: 15, start: 25, low: 15}, // over what was cut
+		{v: 15, start: 25, low: 15}, // over what was truncated
 		{v: 16, start: 26, low: 16},
 		{v: 18, start: 28, low: 18},                                // a hole: the next record
 		{v: 22, start: 30, low: 22},                                // behind all mirrored ones: the next native one
@@ -516,7 +514,7 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 	} {
 		b, h := stoppedBench(t)
 		h.Write(3, -1, false) // v12..14, p15..17
-		h.Write(3, -1, false) // v15..17: cut
+		h.Write(3, -1, false) // v15..17: truncated
 		h.FailBack(15)
 		h.WriteDirectly(4)     // p21..24
 		h.Append(3, 0)         // v15..17, p25..27
@@ -551,8 +549,8 @@ func TestM7DeleteRecordsWhenStopped(t *testing.T) {
 	}
 }
 
-// acks=0 to a STOPPED partition: the broker is asked to answer, so that it is
-// known when the write is over; the client gets nothing, or is cut off.
+// acks=0 to a STOPPED partition: the broker is asked to respond, so that it is known when the write is over; the client gets nothing, or is
+// cut off.
 func TestAcks0ToStopped(t *testing.T) {
 	b, h := stoppedBench(t)
 	r := b.run(proxytest.ProduceReq(0, map[string][]byte{"m": proxytest.Dense(t, 0, 1, 5)}))
@@ -615,9 +613,8 @@ func TestOneCheckServesManyPartitions(t *testing.T) {
 	require.Equal(t, retryLater, write(0), "a neighbour that has lost records stays refused")
 }
 
-// H4, H8: a Produce that names a partition twice, which no broker minds: each
-// part of the answer is mapped once, and the second is not let through where the
-// first is refused.
+// H4, H8: a Produce that names a partition twice, which no broker minds: each part of the response is mapped once, and the second is not
+// let through where the first is refused.
 func TestProduceNamesAPartitionTwice(t *testing.T) {
 	b, h := stoppedBench(t)
 	h.Write(3, -1, false)

@@ -64,7 +64,7 @@ func TestHeldPartitionTakesNoWritesW8(t *testing.T) {
 	}
 }
 
-// The client has moved, and this instance reads first the decision and then the stop.
+// The client has moved, and this instance reads first the decision and then the failover.
 func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 	b, h := chainBench(t)
 	b.switchIs(epoch.SideSource, epoch.SwitchFenced)
@@ -93,7 +93,7 @@ func TestLaggingViewRefusesNoMovedClientW12(t *testing.T) {
 	require.Equal(t, kerr.PolicyViolation.Code, produceOne(b, sequenced(t, 7, 4)).ErrorCode, "the partition really is mirrored")
 }
 
-func TestAWriteWithoutAcksWaitsForALateStop(t *testing.T) {
+func TestAWriteWithoutAcksWaitsForALateFailover(t *testing.T) {
 	for late, written := range map[time.Duration]bool{20 * time.Second: true, 2 * failoverWait: false} {
 		b, h := stoppedBench(t)
 		b.switchIs(epoch.SideSource, epoch.SwitchHeld)
@@ -207,8 +207,8 @@ func TestOnlyTheFrontFinishesItsWritesAtTheFenceW7(t *testing.T) {
 	}
 }
 
-// A failover does not wait for a partition that has not begun, so its clients may arrive before its stop.
-func TestAStopThatIsStillDueRefusesNoMovedClientW12(t *testing.T) {
+// A failover does not wait for a partition that has not begun, so its clients may arrive before the partition's failover.
+func TestAFailoverThatIsStillDueRefusesNoMovedClientW12(t *testing.T) {
 	b, _ := chainBench(t)
 	b.switchIs(epoch.SideDestination, epoch.SwitchSettled)
 	p := b.View.Partition("m", 0)
@@ -217,7 +217,7 @@ func TestAStopThatIsStillDueRefusesNoMovedClientW12(t *testing.T) {
 	require.Equal(t, retryLater, produceOne(b, sequenced(t, 7, 4)).ErrorCode)
 }
 
-func TestEpochsEndBeforeTheStopOfAPlannedSwitchAsAfterIt(t *testing.T) {
+func TestEpochsEndBeforeTheFailoverOfAPlannedSwitchAsAfterIt(t *testing.T) {
 	b, h := chainBench(t)
 	pointed := epoch.Switch{Seq: 3, Side: epoch.SideDestination}
 	b.onWait = func() { b.h.switches = fakeSwitch{state: pointed, complete: true} }

@@ -9,8 +9,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/ledger"
 )
 
-// The tail of an owner on this instance that does not know yet that it was
-// taken over, and its log cut, is no end for readers: the checkpoint is.
+// The tail of an owner on this instance that does not know yet that it was taken over, and its log truncated, is no end for readers: the
+// checkpoint is.
 func TestTailOfAnOlderGeneration(t *testing.T) {
 	first, err := (&epoch.Log{}).Restart(0, 0, 0, 1)
 	require.NoError(t, err)

@@ -68,7 +68,7 @@ func TestRightsAreEnough(t *testing.T) {
 	l.WaitCaughtUp(ctx, "rights", 2)
 	l.CompareRaw(ctx, "rights", 0)
 
-	// A record behind an open transaction reaches the spool, and a stop by the next process keeps it.
+	// A record behind an open transaction reaches the spool, and a failover by the next process keeps it.
 	open, err := kgo.NewClient(kgo.SeedBrokers(src.Bootstrap()), kgo.TransactionalID("rights-open"),
 		kgo.TransactionTimeout(10*time.Minute), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(t, err)

@@ -213,7 +213,7 @@ func (s *surfaces) observed() {
 	s.since(e2e.Release03, "GET /v1/preview?verb=start&mirror=dc1")
 	s.ask("forget gone --json", "start --all --json", "diverged list --json", "diverged export --topic orders", "stop --topic orders",
 		"delete --mirror dc1 --json")
-	s.w.register(s.t, "silent", time.Now().Add(time.Hour)) // a start waits for it
+	s.w.register(s.t, "silent", time.Now().Add(time.Hour)) // a failback waits for it
 	s.ask("start --mirror dc1 --all --timeout 1s")
 }
 
@@ -254,7 +254,7 @@ var (
 	passingRE = regexp.MustCompile(`partitions\[\]\.(error|text|retries|waiting_for|pending|lag_unknown)\b|\.unlisted|\.history\.|\.entries\[\]\.value`)
 )
 
-// ask repeats each question for a while if a line about it is missing, because some fields take a moment to appear.
+// ask repeats each command or request for a while if a line about it is missing, because some fields take a moment to appear.
 func (s *surfaces) ask(questions ...string) {
 	for _, q := range questions {
 		subject, answer := "verb "+q+":", s.lockstep

@@ -50,10 +50,10 @@ func waitsFor(ctx context.Context, t *testing.T, l *e2e.Lockstep, topic, state, 
 	t.Fatalf("%s is not in %+v", instance, got)
 }
 
-// All replicas: an unclean election's cut, and a start, are over only when every known instance has taken them in. One
-// that is frozen is waited for beyond its lease, by name. When it comes back late it shows nothing of what was cut, and
-// takes no write: not for requests that were in its sockets all the time, nor for a long poll that it had begun. The same
-// holds for an instance that serves clients only, without a mirror of its own.
+// A truncation after an unclean election, and a failback, are complete only when every known instance has acknowledged them. Lockstep waits
+// for a frozen instance beyond its lease, and names the instance. When that instance resumes, it shows no truncated record and accepts no
+// write. This includes requests that were in its sockets all the time, and a long poll that it had begun. The same applies to an instance
+// that only serves clients and has no mirror of its own.
 func TestAllReplicas(t *testing.T) {
 	t.Run("mirrors", func(t *testing.T) { allReplicas(t, false) })
 	t.Run("serves only", func(t *testing.T) { allReplicas(t, true) })
@@ -156,8 +156,8 @@ func allReplicas(t *testing.T, serveOnly bool) {
 	}
 }
 
-// shown are the values in an answer. A lost connection and a retriable error are fine, other errors only where the
-// client is told that its log was cut.
+// shown returns the values in a response. A lost connection and a retriable error are fine, other errors only where the client is told that
+// its log was truncated.
 func shown(t *testing.T, resp *kmsg.FetchResponse, err error) []string {
 	t.Helper()
 	if err != nil {

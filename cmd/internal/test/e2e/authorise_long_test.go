@@ -228,8 +228,8 @@ func offsetFetchRequest(topic string, id [16]byte) kmsg.Request {
 	return r
 }
 
-// said is what an answer says: all error codes, by where they stand; with full, everything but addresses, times and
-// texts. Texts that speak of mirrors are told in any case.
+// said collects the error codes of a response, each with its path. With full, it collects everything but addresses, times and texts. Texts
+// that mention mirrors are always collected.
 func said(v reflect.Value, path string, full bool, out *[]string) {
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -276,10 +276,10 @@ func isAlterShare(v reflect.Value) bool {
 	return v.Type() == reflect.TypeFor[kmsg.AlterShareGroupOffsetsResponseTopic]()
 }
 
-// byDesign are the differences that are intended, for clients that have the right to do it: user/request/topic, and
-// the code that the proxy answers.
+// byDesign are the differences that are intended, for clients that have the right to do it: user/request/topic, and the code that the proxy
+// responds with.
 var byDesign = map[string]string{
-	// After a stop, a producer id that the coordinator doesn't know may be one from the source (W5).
+	// After a failover, a producer id that the coordinator doesn't know may be one from the source (W5).
 	"reader/TxnOffsetCommit/moving":  "TRANSACTION_ABORTABLE",
 	"reader/TxnOffsetCommit/stopped": "TRANSACTION_ABORTABLE",
 	// The topic's producers are on the other cluster, and the copy would say that it has none.
@@ -340,7 +340,7 @@ func (s *secured) authorisation(ctx context.Context) {
 					resp, err := c.Request(ctx, req)
 					require.NoError(t, err, "%s %s %s at %s", user, q.name, topic, c.Addr())
 					said(reflect.ValueOf(resp), "", user == "nobody" || user == "other", &got[i])
-					// The group has no member. The broker answers its first fetch with nothing, and the next with that error.
+					// The group has no member. The broker responds to its first fetch with nothing, and to the next with that error.
 					if q.name == "ShareFetch" && len(got[i]) > 1 && strings.Contains(got[i][1], "=UNKNOWN_SERVER_ERROR") {
 						got[i] = got[i][:1]
 					}

@@ -104,7 +104,7 @@ func TestH3H4StopLeavesNoRecord(t *testing.T) {
 	require.Zero(t, code)
 	require.NotContains(t, out, `"own"`)
 
-	// The failback drops the span from the ledger. Only its description still knows the offsets of the records that are cut.
+	// The failback drops the span from the ledger. Only the span's description still has the offsets of the records that are hidden.
 	l.FailOver(ctx, e2e.Primary)
 	l.FailBack(ctx)
 	out, _ = l.CLI(ctx, "diverged", "list", "--json", "--topic", markers)

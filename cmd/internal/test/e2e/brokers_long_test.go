@@ -183,7 +183,7 @@ func TestReadersOutlastTheBroker(t *testing.T) {
 		for _, r := range clients.Readers() {
 			l.CompareClient(ctx, r, clients.Read{Topic: topic}, want)
 		}
-		// A write past Lockstep makes the stop copy the whole log, with the emptied batch in it.
+		// A write past Lockstep makes the failover copy the whole log, with the emptied batch in it.
 		l.Verb(ctx, nil, "pause", "--mirror", "dc1", "--topic", topic)
 		_, err := content.Produce(ctx, dst.Bootstrap(), topic, 0, content.Batch(want[0].Timestamp, "foreign", "1"))
 		require.NoError(t, err)
@@ -199,8 +199,8 @@ func (s *servingBroker) OnFetchBatchRead(b kgo.BrokerMetadata, _ string, _ int32
 	s.Store(b.NodeID)
 }
 
-// Clients with client.rack read a mirror topic from the replica in their rack (KIP-392), and from the leader where a
-// follower can't answer.
+// Clients with client.rack read a mirror topic from the replica in their rack (KIP-392), and from the leader where a follower can't
+// respond.
 func TestReadersOfAFollower(t *testing.T) {
 	const topic = "near"
 	ctx, src := withTimeout(t, 2*time.Minute), sharedSource(t)
@@ -255,7 +255,7 @@ func TestReadersOfAFollower(t *testing.T) {
 	wantOffsets(ctx, t, cl, 22, 23)
 }
 
-// A destination whose remote reads are over their quota answers without records (KIP-405).
+// A destination whose remote reads are over their quota responds without records (KIP-405).
 func TestReadersOfATieredTopic(t *testing.T) {
 	const topic = "tiered"
 	ctx, src := withTimeout(t, 2*time.Minute), sharedSource(t)

@@ -47,8 +47,8 @@ func putKeyed(ctx context.Context, t *testing.T, bootstrap, topic string, want i
 	}, time.Minute, 200*time.Millisecond)
 }
 
-// H15 and H1 on real clusters: a failback that cuts records of a compacted topic writes it once more beside what is
-// shown, with the cleaner kept off until it takes over; a direct write is written over at a stop whose source is gone.
+// H15 and H1 on real clusters. A failback that truncates a compacted topic rebuilds the log beside the visible one, and keeps the cleaner
+// off until the new log takes over. A record written directly to the brokers is overwritten in a failover whose source is gone.
 func TestCompactedFailback(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	a, b := steadyPair(t)

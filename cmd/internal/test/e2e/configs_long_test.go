@@ -107,7 +107,7 @@ func (c *ruleCase) purged(ctx context.Context) {
 	require.Len(c.t, c.RequireSame(ctx, c.Bootstrap(), c.src, topic, 0), 4)
 }
 
-// Somebody takes back Lockstep's configs, so a stop that must copy the topic can't rely on holding the cleaner.
+// Somebody takes back Lockstep's configs, so a failover that must copy the topic can't rely on keeping the cleaner off.
 func (c *ruleCase) undone(ctx context.Context) {
 	const topic, brokers = "undone", "undone-times"
 	t := c.t
@@ -140,7 +140,7 @@ func (c *ruleCase) undone(ctx context.Context) {
 	require.Empty(t, oracle.Diff(all[6:], got))
 	require.Equal(t, c.own(ctx, c.from, topic), c.own(ctx, c.to, topic))
 
-	// Nothing but the answer to the write tells that the brokers have replaced its time.
+	// Only the response to the write shows that the brokers have replaced its timestamp.
 	c.ReplaceConfig("500ms", "10m")
 	c.Stop()
 	c.Up()

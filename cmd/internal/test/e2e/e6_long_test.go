@@ -53,7 +53,7 @@ func TestE6SupportSwitchedOn(t *testing.T) {
 	require.Equal(t, "0(0) a0, 1(0) a1, 2(1) x2, 3(1) x3, 4(1) x4, 5(1) x5", log(ctx, t, a.Cluster.Bootstrap(), uleTopic))
 	unclean(ctx, t, a.Cluster, 2, 1)
 
-	// With support off A mirrors B; the loss is no cut.
+	// With support off A mirrors B; the loss causes no truncation.
 	a.AddMirror("b", b.Bootstrap(), []string{uleTopic}, "bump_step: 1")
 	a.Launch()
 	a.WaitState(ctx, uleTopic, 1, "MIRRORING")

@@ -35,8 +35,8 @@ func committedOffset(ctx context.Context, t *testing.T, bootstrap, group, topic 
 	return o.At, o.LeaderEpoch
 }
 
-// lastSynced checks what the last sync of a stop has taken along. It has a limit of its own, so that a stop can't hang on
-// it: where the machine was too slow for that the log says so, and there is nothing to check.
+// lastSynced checks the offset that a failover's last group sync has copied. That sync has a time limit of its own, so that it can't block
+// the failover. If the machine was too slow for the limit, the log says so and there is nothing to check.
 func lastSynced(ctx context.Context, t *testing.T, l *e2e.Lockstep, dst *testkafka.Cluster, group, topic string, want int64) {
 	t.Helper()
 	at, _ := committedOffset(ctx, t, dst.Bootstrap(), group, topic)

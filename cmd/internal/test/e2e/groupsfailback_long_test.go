@@ -14,8 +14,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/cmd/internal/test/e2e"
 )
 
-// The old source commits a transaction at offset 10 that the failover at 21 left out, so the failback cuts to 10. Groups
-// up to 21 keep their offsets (R7). A group whose member lingers on the old source gets its progress all the same.
+// The old source commits a transaction at offset 10 that the failover at 21 left out, so the failback truncates to 10. Groups up to 21 keep
+// their offsets (R7). A group whose member lingers on the old source gets its progress all the same.
 func TestGroupsAtFailback(t *testing.T) {
 	const topic = "back"
 	s := newGroupSite(t, "")

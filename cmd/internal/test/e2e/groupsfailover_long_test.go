@@ -200,7 +200,7 @@ func (s *groupSite) clamp() {
 	s.arrives("clamped-future", 1, 30)
 }
 
-// Groups are synced at 399, get a member at the proxy, and commit 742 on the source before the stop.
+// Groups are synced at 399, get a member at the proxy, and commit 742 on the source before the failover.
 func (s *groupSite) lingering() {
 	const topic = "linger"
 	t := s.t
@@ -249,7 +249,7 @@ func (s *groupSite) lingering() {
 	require.Equal(t, 2, r.InSync)
 	require.Equal(t, moved, r.Offsets)
 
-	// Commits on the source after the stop come only on demand, and never reach into local records.
+	// Commits on the source after the failover come only on demand, and never reach into local records.
 	put(s.ctx, t, l.Bootstrap(), topic, 800, "local")
 	s.commit("linger-none", topic, 1, 900)
 	until(s.ctx, t, "an answer of the source", func() bool {

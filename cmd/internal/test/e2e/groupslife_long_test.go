@@ -62,7 +62,7 @@ func (s *groupSite) syncedAt(l *e2e.Lockstep, topic string, at int64, groups ...
 	for _, g := range groups {
 		s.arrives(g, 1, at)
 	}
-	s.report(l, 0, "groups", "sync", "--topic", topic) // it is answered after the cycle that has written them
+	s.report(l, 0, "groups", "sync", "--topic", topic) // the response follows the cycle that has written them
 }
 
 func (s *groupSite) whileMirrored() {

@@ -20,8 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/diverged"
 )
 
-// A failback cuts what only A had. Those records come back by a late append and by imports on both sides, with choices
-// that overlap and a run that is killed. In the end, each is there once.
+// A failback hides the records that only A had. They come back through `lockstep late` and through imports on both sides, with selections
+// that overlap and a run that is killed. In the end, each record is there once.
 func TestDivergedImport(t *testing.T) {
 	const topic, table, many = "cut-orders", "cut-table", 25_000
 	ctx := withTimeout(t, 3*time.Minute)

@@ -16,7 +16,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// Two transactions are open at the stop. The source aborts one, which loses nothing, and commits the other.
+// Two transactions are open at the failover. The source aborts one, which loses nothing, and commits the other.
 func TestAnAbortAfterTheStopIsNotLate(t *testing.T) {
 	ctx := withTimeout(t, 2*time.Minute)
 	src := sharedSource(t)

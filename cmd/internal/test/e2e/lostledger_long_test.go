@@ -98,7 +98,7 @@ func TestLostLedger(t *testing.T) {
 		appendNumbers(ctx, t, proxy, topic, 500, 505)
 	}
 	appendNumbers(ctx, t, src.Bootstrap(), twice, 110, 120)
-	l.Verb(ctx, nil, "start", "--topic", twice) // cuts the five local records
+	l.Verb(ctx, nil, "start", "--topic", twice) // hides the five local records
 	l.Verb(ctx, nil, "stop", "--topic", twice)
 	appendNumbers(ctx, t, proxy, twice, 600, 602)
 	appendNumbers(ctx, t, proxy, aged, 505, 510)
@@ -169,7 +169,7 @@ func TestLostLedger(t *testing.T) {
 	require.Len(t, l.RequireSame(ctx, proxy, src.Bootstrap(), running, 0), 20)
 	require.Len(t, recordsAt(ctx, t, l.Front(), stopped), 10, "the front shows the source")
 
-	// Without the descriptions, only a group's leader epoch tells of the stop.
+	// Without the descriptions, only a group's leader epoch shows that there was a failover.
 	l.Stop()
 	deleteLedger()
 	_, err = adm.DeleteTopic(ctx, ledger.FailoversTopic)

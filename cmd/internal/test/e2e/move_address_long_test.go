@@ -58,10 +58,10 @@ func (m *movingAddress) point(to string) {
 	m.wg.Go(func() { assert.NoError(m.t, p.Run(ctx)) })
 }
 
-// fail loses the answers to what clients send until written says that some of it has arrived, and then closes the ports.
+// fail loses the responses to what clients send until written says that some of it has arrived, and then closes the ports.
 func (m *movingAddress) fail(written func() bool) {
 	m.way.DropResponses(true)
-	time.Sleep(500 * time.Millisecond) // answers from before reach their clients
+	time.Sleep(500 * time.Millisecond) // earlier responses reach their clients
 	require.Eventually(m.t, written, time.Minute, 50*time.Millisecond)
 	m.close()
 }

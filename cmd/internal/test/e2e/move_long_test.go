@@ -112,7 +112,7 @@ func (ms movers) unanswered(ctx context.Context, at string) func() bool {
 func (m *mover) written(ctx context.Context, t *testing.T, at string, first int) map[string]int64 {
 	t.Helper()
 	var recs []oracle.Rec
-	require.Eventually(t, func() bool { // the last commit's marker follows its answer
+	require.Eventually(t, func() bool { // the last commit's marker follows its response
 		var err error
 		recs, err = oracle.Dump(ctx, at, m.topic, 0, oracle.ReadCommitted)
 		return err == nil && first+len(recs) >= len(m.seen())
@@ -128,7 +128,7 @@ func (m *mover) written(ctx context.Context, t *testing.T, at string, first int)
 	return offsets
 }
 
-// Clients of three families begin at the source's brokers and move twice, each time with answers lost.
+// Clients of three families begin at the source's brokers and move twice, each time with responses lost.
 func (s moveSites) thereAndBack(ctx context.Context, t *testing.T) {
 	ms := newMovers("move-live",
 		"java idempotent", "java txn", "java classic-static", "java consumer", "java consumer-static",
@@ -188,8 +188,8 @@ func (ms movers) committed(ctx context.Context, t *testing.T, at string) {
 	}
 }
 
-// Producers write to stopped topics and lose the answers. A start cuts all that they wrote, and after the next stop the
-// broker takes what they send again for duplicates.
+// Producers write to failed-over topics and lose the responses. A failback hides all that they wrote. After the next failover, the broker
+// treats their retries as duplicates.
 func (s moveSites) deadDuplicates(ctx context.Context, t *testing.T) {
 	ms := newMovers("move-cut", "java idempotent", "librdkafka idempotent", "franz idempotent")
 	s.create(ctx, t, ms.topics()...)
@@ -284,7 +284,7 @@ func TestW2TopicIDsChangeOnlyWhenAsked(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
-	// A stop raises the leader epochs, so every consumer asks for metadata.
+	// A failover raises the leader epochs, so every consumer asks for metadata.
 	moveVerb(ctx, s.b, "stop", writers.topics()...)
 	moveVerb(ctx, s.b, "start", writers.topics()...)
 	readers.progress(t, "under the source's ids")

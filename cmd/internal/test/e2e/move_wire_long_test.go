@@ -119,7 +119,7 @@ func (s moveSites) producerIDs(ctx context.Context, t *testing.T) {
 	}
 	require.Equal(t, "m0 m1 l0 l1 l2 m2 ", held(here, topic))
 
-	// Both ids of the topic are accepted, and an answer has the one that was asked with.
+	// Both ids of the topic are accepted, and a response has the id that the request had.
 	require.Equal(t, shownTopicID(ctx, t, source, topic), shownTopicID(ctx, t, here, topic))
 	for i, id := range [][16]byte{shownTopicID(ctx, t, source, topic), shownTopicID(ctx, t, broker, topic)} {
 		r := askBroker[*kmsg.ProduceResponse](ctx, t, here, &kmsg.ProduceRequest{

@@ -92,8 +92,8 @@ func TestOldSourceEveryKind(t *testing.T) {
 	}
 }
 
-// An unclean election on an old source: with support off FAILED, with it on cut to the common prefix. 2.1.1 is asked by
-// OffsetForLeaderEpoch, 2.8.2 says it in its Fetch answers.
+// After an unclean election on an old source, the partition is FAILED with support off, and truncated to the common prefix with support on.
+// Kafka 2.1.1 is queried with OffsetForLeaderEpoch. Kafka 2.8.2 reports the divergence in its Fetch responses.
 func TestOldSourceUncleanElection(t *testing.T) {
 	for _, v := range oldVersions {
 		t.Run(v, func(t *testing.T) {
@@ -116,7 +116,7 @@ func TestOldSourceUncleanElection(t *testing.T) {
 			require.Len(t, l.CompareRaw(ctx, uleTopic, 0), 8)
 			require.Contains(t, l.Log(), "ULE_RECOVERY")
 
-			// Clean elections: the other replica leads in turn, and nothing is cut.
+			// Clean elections: the other replica leads in turn, and nothing is truncated.
 			require.NoError(t, content.WaitLeader(ctx, src.Bootstrap(), uleTopic, 0, func(p oracle.Partition) bool {
 				return len(p.ISR) == 2
 			}))

@@ -202,7 +202,7 @@ func (s *pipelines) checkProtocols() {
 	}
 }
 
-// gates lets the pipelines write the records that they have polled, or makes them wait before that. Kafka Streams has no gate.
+// gates lets the pipelines write the records that they have polled, or makes them wait before that. Kafka Streams can't be made to wait.
 func (s *pipelines) gates(open bool) {
 	for _, l := range s.drivers {
 		require.NoError(s.t, s.steady.SetProceed(l.Name, open))

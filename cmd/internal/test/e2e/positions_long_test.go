@@ -37,7 +37,7 @@ func TestNewRecordsAndEpochs(t *testing.T) {
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, meta.Epoch, want[len(want)-1].LeaderEpoch)
 
-	// OffsetForLeaderEpoch from the virtual chain, as the rules say and as the source answers it.
+	// OffsetForLeaderEpoch uses the leader epoch history that clients see. The result must match both the rules and the source's response.
 	chain := chainOf(want)
 	end := want[len(want)-1].Offset + 1
 	for e := int32(0); e <= chain[len(chain)-1].epoch; e++ {
@@ -92,7 +92,7 @@ func chainOf(recs []oracle.Rec) []epochStart {
 	return out
 }
 
-// endOffsetFor answers OffsetForLeaderEpoch as Kafka does, for an epoch ≥ 0 that is not above the newest.
+// endOffsetFor computes the result of OffsetForLeaderEpoch as Kafka does, for an epoch ≥ 0 that is not above the newest.
 func endOffsetFor(chain []epochStart, e int32, end int64) (int32, int64) {
 	at := -1
 	for i, c := range chain {
@@ -199,7 +199,7 @@ func TestListOffsets(t *testing.T) {
 		}
 		want["max-timestamp"] = largest(recs)
 		if name != "transactions" && name != "all-deleted" {
-			// What is wanted is what Kafka itself answers, where no aborted or deleted record is in play.
+			// The expected results are Kafka's own, where no aborted or deleted record is involved.
 			direct, err := clients.JavaOffsets(ctx, src.Bootstrap(), topic, 1, times...)
 			require.NoError(t, err)
 			for _, m := range direct {

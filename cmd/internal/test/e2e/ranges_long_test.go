@@ -65,20 +65,21 @@ func TestFaultsDuringRanges(t *testing.T) {
 
 	var want []oracle.Rec
 	src.duringRanges(ctx, "a switch begins", func() { want = l.SourceRecs(ctx, uleTopic, 0) })
-	l.Verb(ctx, nil, "switch", "--to", e2e.Standby, "--max-pause", "60s", "--force") // the held answers have spoiled its estimate
+	// the delayed responses have spoiled its estimate
+	l.Verb(ctx, nil, "switch", "--to", e2e.Standby, "--max-pause", "60s", "--force")
 	got, err := oracle.Dump(ctx, l.Bootstrap(), uleTopic, 0, oracle.ReadCommitted)
 	require.NoError(t, err)
 	require.Empty(t, oracle.Diff(want, got))
 }
 
-// farSource is like uleSource, but Lockstep gets its answers as slowly as through a stock window.
+// farSource is like uleSource, but Lockstep gets its responses as slowly as through a TCP window of the default size.
 type farSource struct {
 	*testkafka.Cluster
 	t         *testing.T
 	bootstrap string
 	random    *rand.ChaCha8
 
-	large atomic.Int32 // the answers with many records that are on their way
+	large atomic.Int32 // the responses with many records that are on their way
 	armed atomic.Bool  // they will be held as soon as there are several, which with one partition takes ranges
 	held  atomic.Bool
 }
@@ -118,7 +119,7 @@ func (s *farSource) delay(ctx context.Context, bytes int) {
 	backoff.Sleep(ctx, roundTrip*time.Duration(1+bytes/tcpwindow.Stock))
 }
 
-// duringRanges writes a backlog, and calls do while answers to its ranges are held.
+// duringRanges writes a backlog, and calls do while responses to its ranges are delayed.
 func (s *farSource) duringRanges(ctx context.Context, what string, do func()) {
 	s.t.Helper()
 	s.held.Store(true)

@@ -42,7 +42,7 @@ func TestWritesRefusedOnMirrorTopics(t *testing.T) {
 	require.Equal(t, "PolicyViolationException", del.Meta[0].Error)
 	l.CompareRaw(ctx, "refused", 0)
 
-	// Not a mirror topic: created, written, cut and read through the proxy as without it.
+	// Not a mirror topic: created, written, trimmed and read through the proxy as without it.
 	require.NoError(t, content.CreateTopic(ctx, l.Bootstrap(), "plain", 1, nil))
 	java, err = clients.JavaProduce(ctx, l.Bootstrap(), "plain", 0, 3)
 	require.NoError(t, err)

@@ -58,7 +58,7 @@ func karapace(t *testing.T, bootstrap, topic string, standby bool) *registry {
 	return &registry{p, t, ports.Addr(0)}
 }
 
-// answers waits until the registry accepts a request, and returns its answer.
+// answers waits until the registry accepts a request, and returns the response.
 func (r *registry) answers(ctx context.Context, method, path, body string) (answer string) {
 	r.t.Helper()
 	until(ctx, r.t, "the registry accepts "+method+" "+path, func() bool {

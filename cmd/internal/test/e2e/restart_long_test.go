@@ -116,7 +116,7 @@ func (s *steadyClients) consume(addr, topic string) *heartbeat {
 	return h
 }
 
-// knock opens one connection after another and waits for an answer on each.
+// knock opens one connection after another and waits for a response on each.
 func (s *steadyClients) knock(addr string) *heartbeat {
 	h := &heartbeat{}
 	s.repeat(func(ctx context.Context) {

@@ -140,7 +140,7 @@ func TestShareGroupsFollow(t *testing.T) {
 	until(ctx, t, "the other kind is named", func() bool { return l.Groups(ctx, topic)["dealt-other"].State == "refused" })
 	require.Contains(t, l.Groups(ctx, topic)["dealt-other"].Error, "not a share group")
 
-	// The last sync of a stop takes along what came just before it.
+	// A failover's last sync copies what was committed just before the failover.
 	setShare(ctx, t, src, "dealt-plain", topic, next(10))
 	stop(ctx, t, l, topic)
 	require.Equal(t, here(10), shareAt(ctx, t, dst, "dealt-plain", topic))

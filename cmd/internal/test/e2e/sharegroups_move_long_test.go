@@ -183,7 +183,7 @@ func (q *queue) done(jobs []job) {
 	}
 }
 
-// M12: share consumers of Java and franz-go go through a switch, the way back, a lost source, a cut and a detach.
+// M12: share consumers of Java and franz-go go through a switch, the way back, a lost source, a truncation and a detach.
 func TestShareConsumersMove(t *testing.T) {
 	ctx := withTimeout(t, 2*time.Minute)
 	a, b := twoSites(ctx, t, jobsTopic)

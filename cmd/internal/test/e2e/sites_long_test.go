@@ -149,7 +149,7 @@ func (b *business) failOver(to *place) string {
 	return report
 }
 
-// failBack makes the cluster that was lost follow again, and notes what that cuts.
+// failBack makes the cluster that was lost follow again, and remembers which records the failback hides.
 func (b *business) failBack(lost *place) {
 	b.Helper()
 	b.agree(b.other(lost))
@@ -174,7 +174,7 @@ func (b *business) audit() {
 	}
 }
 
-// Whatever crossed the link would get no answer while it is silent.
+// Whatever crossed the link would get no response while it is silent.
 func TestSitesLocalClientsStayLocal(t *testing.T) {
 	b := newBusiness(t)
 	local := func(p *place) {

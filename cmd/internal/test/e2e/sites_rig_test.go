@@ -237,5 +237,5 @@ func (c *country) restore(p *place) {
 	require.NoError(c, p.kafka.StartBroker(c.ctx, 1))
 }
 
-// clientPassword must be found in no log and no answer.
+// clientPassword must be found in no log and no response.
 const clientPassword = "c4nary-client"

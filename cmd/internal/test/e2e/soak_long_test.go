@@ -441,8 +441,8 @@ func (w *soakLoad) stop() int {
 	return w.acked
 }
 
-// strictReader reads the topics that are not compacted through the Locksteps, from the beginning and all the time: as
-// nothing is ever cut here, each record comes once and in order.
+// strictReader reads the topics that are not compacted through the Locksteps, from the beginning and all the time: as nothing is ever
+// truncated here, each record comes once and in order.
 type strictReader struct {
 	cl     *kgo.Client
 	done   chan struct{}
@@ -489,7 +489,7 @@ func (r *strictReader) run() {
 		}
 		r.mu.Lock()
 		for _, e := range fs.Errors() {
-			// What a broker's answer says, or what the client makes of it; connections break all the time here.
+			// What a broker's response says, or what the client makes of it; connections break all the time here.
 			if told, lost := new(kerr.Error), new(kgo.ErrDataLoss); errors.As(e.Err, &told) || errors.As(e.Err, &lost) {
 				at := int64(-1)
 				if seen := r.seen[e.Topic][e.Partition]; len(seen) > 0 {

@@ -38,7 +38,7 @@ const (
 	// What was acknowledged longer than this before the kill must be there.
 	recordsWithin = time.Second
 	groupsWithin  = 1500 * time.Millisecond
-	// answerInFlight allows for the way of the source's last answer to Lockstep.
+	// answerInFlight allows for the time that the source's last response takes to reach Lockstep.
 	answerInFlight = 250 * time.Millisecond
 )
 

@@ -17,8 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// TestStopWithTroubledSource: a source that answers in part, not at all, or for
-// another topic doesn't hold a stop up, and the report says so.
+// A source that responds in part, not at all, or for another topic doesn't block a failover, and the report says what happened.
 func TestStopWithTroubledSource(t *testing.T) {
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Brokers: 2, Props: steady})
 	s := stopSite{t: t, ctx: withTimeout(t, 6*time.Minute), src: src, dst: destination(t, 1)}
@@ -29,7 +28,7 @@ func TestStopWithTroubledSource(t *testing.T) {
 	}
 	s = s.launch("a", "watch_after_stop: 0s")
 
-	// Lockstep dies while it catches up. The next process finishes the stop.
+	// Lockstep dies while it catches up. The next process finishes the failover.
 	s.mirrored("s-killed", 1, 10)
 	s.says("pause", "--topic", "s-killed")
 	_, endWriter := s.keepWriting("s-killed")
@@ -131,8 +130,8 @@ func TestLateEndsWithFailback(t *testing.T) {
 	require.Regexp(t, `^Appended 1 record\.\n`, all)
 }
 
-// TestLateBelowTheStop: a source that lost the end of its log gives old offsets
-// to new records. They are late although they lie below the stop's offset.
+// A source that has lost the end of its log gives old offsets to new records. These are diverged records, although they lie below the
+// failover's offset.
 func TestLateBelowTheStop(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	s := stopSite{t: t, ctx: ctx, src: uleSource(ctx, t), dst: destination(t, 1)}

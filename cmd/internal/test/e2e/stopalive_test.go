@@ -22,8 +22,7 @@ import (
 // The verdict speaks only of records if the groups could not be checked in time.
 const nothingMissing = "^(Nothing|No record) is missing: the source was asked at "
 
-// TestStopTellsTheTruth: a stop takes along all that a living source has, and
-// says what it could not take.
+// A failover copies all records of a reachable source, and reports what it could not copy.
 func TestStopTellsTheTruth(t *testing.T) {
 	s := stopSite{
 		t:   t,
@@ -170,8 +169,8 @@ func stopUnderWriter(t *testing.T, s stopSite) {
 func stopNow(t *testing.T, s stopSite) {
 	const topic = "s-now"
 	s.mirrored(topic, 1, 100)
-	// The time is that at which an answered Fetch was sent. The Fetch that brings the second of these records is sent
-	// after the first has come, however slow the machine is.
+	// The time is when a Fetch that got a response was sent. The Fetch that brings the second of these records is sent after the first has
+	// come, however slow the machine is.
 	began := time.Now()
 	for end := int64(101); end <= 102; end++ {
 		s.send(s.producer(), topic, 0, "early", 1)
@@ -218,7 +217,7 @@ func lateCompacted(t *testing.T, s stopSite) {
 	require.Equal(t, "Appended 1 record.", last)
 }
 
-// The caller doesn't wait, so the instances have to finish the stop among themselves.
+// The caller doesn't wait, so the instances have to finish the failover among themselves.
 func stopTwoInstances(t *testing.T, s stopSite) {
 	b := s.launch("b")
 	e2e.Fleet{s.Lockstep, b.Lockstep}.WaitSpread(s.ctx, "s-two-old", 12)

@@ -39,8 +39,9 @@ func counted(key int16) bool {
 	}
 }
 
-// TestKilledWhileStopping: kill -9 at each request of a STOPPING to the destination, before the broker has it and after
-// (its answer lost); `stop` again makes an end of it, with the exact pair (F6, F10).
+// Lockstep gets kill -9 at each request that it sends to the destination in STOPPING: once before the broker has the request, and once
+// after, so that the response is lost. Repeating the command completes the failover, with the exact last mirrored epoch and offset (F6,
+// F10).
 func TestKilledWhileStopping(t *testing.T) {
 	ctx := withTimeout(t, 9*time.Minute)
 	src := testkafka.Start(t, testkafka.Options{Name: "source"})
@@ -118,8 +119,8 @@ func TestKilledWhileStopping(t *testing.T) {
 	require.Greater(t, kills, most/2, "most were killed in the middle")
 }
 
-// TestStopWithoutSourceAndBroker: the source is dead and the destination, RF 3, has one broker less. The stop works, and
-// says for each partition what was left behind.
+// The source is dead, and the destination, with RF 3, has lost one broker. The failover works, and reports for each partition what was left
+// behind.
 func TestStopWithoutSourceAndBroker(t *testing.T) {
 	ctx := withTimeout(t, 5*time.Minute)
 	src, dst := testkafka.Start(t, testkafka.Options{Name: "source"}), destination(t, 3)

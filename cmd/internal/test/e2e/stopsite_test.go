@@ -21,8 +21,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// stopSite is a Lockstep that mirrors the topics "s-…" and, by itself, never
-// looks for new ones. Whatever new topic it stops, the stop has found.
+// stopSite is a Lockstep that mirrors the topics "s-…" and, by itself, never looks for new ones. So any new topic that it fails over was
+// found by the failover.
 type stopSite struct {
 	*e2e.Lockstep
 	t        *testing.T

@@ -95,7 +95,7 @@ func TestApplicationsW5W18W19ThroughSwitches(t *testing.T) {
 	require.Empty(t, s.troubles())
 }
 
-// noWarning checks that the documented rights satisfy every gate. A busy machine may leave a question unanswered once.
+// noWarning checks that the documented rights satisfy every gate. A busy machine may leave a request without a response once.
 func (s *appsSite) noWarning(ctx context.Context, flags []string) {
 	assert.NoError(s.t, await.Poll{Every: time.Second, Limit: 20 * time.Second}.For(ctx, func(context.Context) error {
 		var check switchover.Check

@@ -76,7 +76,7 @@ func (c *lifeCase) declare(side *e2e.Side, from string, lines ...string) {
 	side.AddMirror(c.mirror, from, []string{c.topic(".*")}, lines...)
 }
 
-// onlyAtFences makes deletions follow, and the periodic sync so rare that only a stop or a switch can carry a change.
+// onlyAtFences makes deletions follow, and the periodic sync so rare that only a failover or a switch can carry a change.
 func onlyAtFences(side *e2e.Side) {
 	side.ReplaceConfig("    metadata_refresh: 500ms", "      delete_after: 1h\n    metadata_refresh: 1h")
 }
@@ -230,7 +230,7 @@ func (c *lifeCase) copyDeletedHere() {
 	require.Len(c.t, c.b.RequireSame(c.ctx, c.b.Bootstrap(), c.src, c.topic("z"), 0), 1)
 	c.ready(0)
 
-	// Without the source there is no fresh copy, and the stop says so.
+	// Without the source there is no fresh copy, and the failover says so.
 	c.b.Stop()
 	c.b.ReplaceConfig(c.src, c.a.Bootstrap()) // nothing listens there
 	c.remove(c.dst, "z")

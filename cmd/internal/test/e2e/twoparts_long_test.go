@@ -28,7 +28,7 @@ type twoParts struct {
 	front            string
 }
 
-// The primary is lost twice, because only a peer that has had the clients waits for consent before it cuts.
+// The primary is lost twice, because only a peer that has had the clients waits for consent before it truncates.
 func TestTwoPartsAndTheirConversion(t *testing.T) {
 	d := &twoParts{guide: newGuide(t, "how-to/two-parts.md"), primary: newFolder(t), standby: newFolder(t)}
 	d.ctx, d.front = d.standby.ctx, d.standby.host+":19092"

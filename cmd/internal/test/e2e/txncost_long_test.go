@@ -20,8 +20,8 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/content"
 )
 
-// T7: the first release, which has no window, and today's code mirror the same traffic side by side. The test prints
-// their ratios of CPU time and asserts those of bytes. Run it without the race detector.
+// T7: the first release, which has no transaction buffer, and today's code mirror the same traffic side by side. The test prints their
+// ratios of CPU time and asserts those of bytes. Run it without the race detector.
 func TestTransactionsCost(t *testing.T) {
 	ctx, src := withTimeout(t, 4*time.Minute), sharedSource(t)
 	loads := []struct {

@@ -20,10 +20,10 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// H9, TX-09: transactions that are open on the destination, one that its coordinator knows and a hanging one, hold up
-// neither a stop (somebody wrote past Lockstep) nor a failover and a failback (they were written by clients here): each
-// gets an abort marker where it is in the way, readers of both kinds get on, and the logs are exact afterwards.
-// TX-07: where the source's log ends in a marker, readers get to the end that a stop leaves.
+// H9, TX-09: two transactions are open on the destination, one that its coordinator knows and a hanging one. They don't block a failover
+// when somebody wrote them past Lockstep. Nor do they block a failover and a failback when clients wrote them here. Each gets an abort
+// marker where it is in the way, readers of both isolation levels make progress, and the logs are exact afterwards. TX-07: if the source's
+// log ends in a marker, readers reach the end offset that the failover leaves.
 func TestH9TransactionsOnTheDestination(t *testing.T) {
 	ctx := withTimeout(t, 6*time.Minute)
 	a := testkafka.Start(t, testkafka.Options{Name: e2e.Primary})
@@ -99,7 +99,7 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
 	require.Len(t, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadUncommitted), len(want)+2, "the two aborted records stay where they were")
 
-	// Once more: readers of the native span behind the dead transactions get on.
+	// Once more: readers of the native span behind the hidden transactions make progress.
 	l.WaitPosition(ctx, topic, 0, end(ctx, t, l.ReadAddr(a), topic))
 	p = failOver(ctx, t, l, e2e.Standby, topic)
 	require.Equal(t, end(ctx, t, l.ReadAddr(a), topic), p.LMO)

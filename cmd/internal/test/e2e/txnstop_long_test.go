@@ -297,8 +297,8 @@ func TestStreamsOverAFailover(t *testing.T) {
 	require.Empty(t, oracle.Diff(committedBelow(ctx, t, src.Bootstrap(), out, 0, stopped.LMO), kept))
 }
 
-// T3, T6: a gibibyte is committed behind an open transaction. The source dies, then Lockstep, and the leader of the
-// destination's partition moves before the stop.
+// T3, T6: a gibibyte is committed behind an open transaction. The source dies, then Lockstep, and the leader of the destination's partition
+// moves before the failover.
 func TestStopBehindAnOpenTransaction(t *testing.T) {
 	ctx := withTimeout(t, 4*time.Minute)
 	src := testkafka.Start(t, testkafka.Options{Name: "source", Props: steady})
@@ -340,7 +340,7 @@ func TestStopBehindAnOpenTransaction(t *testing.T) {
 	}, time.Minute, time.Second, "the spool is emptied")
 }
 
-// H9: Kafka 2.8 has no ListTransactions. A transaction that is open in its log must not block a stop.
+// H9: Kafka 2.8 has no ListTransactions. A transaction that is open in its log must not block a failover.
 func TestStopEndsTransactionsOnKafka28(t *testing.T) {
 	ctx := withTimeout(t, 3*time.Minute)
 	src := sharedSource(t)

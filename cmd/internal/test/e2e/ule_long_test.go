@@ -111,8 +111,8 @@ func unclean(ctx context.Context, t *testing.T, c *testkafka.Cluster, leader, ne
 	}))
 }
 
-// TestUncleanElection: with support on the destination cuts to the common prefix, passes through ULE_RECOVERY and
-// equals the new source log; readers that stood beyond the cut are told, and go on.
+// With support on, the destination truncates to the common prefix, passes through ULE_RECOVERY and then equals the source's new log.
+// Readers that were beyond the truncation point are told of the truncation, and continue.
 func TestUncleanElection(t *testing.T) {
 	ctx := withTimeout(t, 8*time.Minute)
 	src, dst := uleSource(ctx, t), destination(t, 1)
@@ -174,7 +174,7 @@ func TestUncleanElection(t *testing.T) {
 	require.Contains(t, l.Log(), "ULE_RECOVERY")
 	l.WaitState(ctx, uleTopic, 1, "MIRRORING")
 
-	// Positions beyond the cut, validated with their epochs: everybody is told.
+	// Each reader that validates a position beyond the truncation point with its epoch is told of the truncation.
 	epoch := old[9].LeaderEpoch
 	for _, r := range clients.Readers() {
 		res, err := r.Read(ctx, clients.Read{

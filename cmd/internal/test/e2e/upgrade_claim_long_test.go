@@ -81,7 +81,7 @@ mirrors: [{name: dc1, topics: {include: [%s]}, metadata_refresh: 1s}]
 	shows(old, "shared", "on the standby", "on the primary")
 	old.Stop()
 
-	// A release can't read the claim, so its front shows neither cluster.
+	// A release can't read the declaration that a cluster is lost, so its front shows neither cluster.
 	release := e2e.Prepare(t, e2e.BinaryAt(t, e2e.Release03), e2e.Setup{
 		Older:       e2e.EarlierRelease,
 		Source:      primary,

@@ -42,7 +42,7 @@ func upgradeRecord(ctx context.Context, t *testing.T, dst *testkafka.Cluster, to
 	return v.Partition(topic, 0).Record
 }
 
-// holdStarts registers an instance that acknowledges nothing, so that a start stays in LOG_ALIGNMENT.
+// holdStarts registers an instance that acknowledges nothing, so that a failback stays in LOG_ALIGNMENT.
 func holdStarts(ctx context.Context, t *testing.T, dst *testkafka.Cluster) (release func()) {
 	silent := &ledger.Instance{ID: "silent", Started: time.Now(), Lease: time.Now().Add(time.Hour)}
 	write := func(value []byte) {
@@ -233,7 +233,7 @@ func TestUpgradeRollingAndBack(t *testing.T) {
 		stored, err := oracle.Dump(ctx, dst.Bootstrap(), mirrored, p, oracle.ReadUncommitted)
 		require.NoError(t, err)
 		physical += len(stored)
-		// A write whose answer was late is repeated with or without an upgrade, so the totals may differ a little.
+		// A write whose response was late is repeated with or without an upgrade, so the totals may differ a little.
 		require.Len(t, slices.DeleteFunc(stored, func(r oracle.Rec) bool {
 			return string(r.Value) != "0"
 		}), 1, "partition %d was mirrored again", p)

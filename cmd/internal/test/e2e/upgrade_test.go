@@ -61,7 +61,7 @@ func upgradeFrom(t *testing.T, release string) {
 	if release == e2e.Release01 || release == e2e.Release02 {
 		u.oldRefusesCompactedStop(ctx)
 		u.ledgerMoves(ctx)
-		u.oldStopsStillServe(ctx, ledger.Topic, ledger.FailoversTopic) // these releases describe a stop in the log itself
+		u.oldStopsStillServe(ctx, ledger.Topic, ledger.FailoversTopic) // these releases describe a failover in the log itself
 	} else {
 		u.oldOpensCompactedStop(ctx)
 		u.oldStopsStillServe(ctx, ledger.Topic)
@@ -184,7 +184,7 @@ func (u *upgrade) sideBySide(ctx context.Context) {
 	}
 }
 
-// stopUnderATransaction makes a stop that only record format 5 can describe, and returns what the topic shows then.
+// stopUnderATransaction makes a failover that only record format 5 can describe, and returns what the topic shows then.
 func (u *upgrade) stopUnderATransaction(ctx context.Context) string {
 	t := u.t
 	u.old.Stop()
@@ -208,7 +208,7 @@ func (u *upgrade) oldOpensTodaysStop(ctx context.Context) {
 	sameEverywhere(ctx, u.t, e2e.Fleet{u.old}, upCompacted, 1)
 	require.NotContains(u.t, u.old.Log(), "newer format")
 
-	// The old owner takes a span without a record of its own for whole, also after elections.
+	// The old owner takes a span without a ledger entry of its own for complete, also after elections.
 	require.NoError(u.t, content.BumpEpoch(ctx, u.dst, upMirroring))
 	at := end(ctx, u.t, u.old.Bootstrap(), upMirroring)
 	put(ctx, u.t, u.old.Bootstrap(), upMirroring, at, "after an election")

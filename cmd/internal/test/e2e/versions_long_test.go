@@ -80,7 +80,7 @@ func TestSourceChangesItsVersion(t *testing.T) {
 	same := func(want int, topics ...string) {
 		t.Helper()
 		for _, x := range topics {
-			// Until a cut the proxy's end may be above the source's.
+			// Until a truncation, the proxy's end may be above the source's.
 			require.Eventually(t, func() bool {
 				end, err := oracle.ListOffset(ctx, l.Bootstrap(), x, 0, oracle.ReadUncommitted, oracle.Latest)
 				ps := l.Describe(ctx, x)

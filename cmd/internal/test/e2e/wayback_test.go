@@ -39,7 +39,7 @@ func twoSites(ctx context.Context, t *testing.T, include string, topics ...strin
 	return a, b
 }
 
-// A start says beforehand what it would cut. After an outage, it also works beside a topic that is new.
+// A failback says beforehand which records it would hide. After an outage, it also works beside a topic that is new.
 func TestWayBackAfterAnOutage(t *testing.T) {
 	const old, fresh = "outage-old", "outage-new"
 	ctx := withTimeout(t, time.Minute)

@@ -39,7 +39,7 @@ type workload struct {
 	ctx    context.Context
 	dialer kgo.Opt
 
-	rest func() // ends the producers, once they have all their answers
+	rest func() // ends the producers, once they have all their responses
 	stop func() // ends the consumers too, which commit and leave
 
 	mu     sync.Mutex
@@ -93,7 +93,7 @@ func (w *workload) start(address string) {
 	w.goesOn()
 }
 
-// produce doesn't wait for answers, so several records are under way whenever the clients move.
+// produce doesn't wait for responses, so several records are under way whenever the clients move.
 func (w *workload) produce(writing context.Context, cl *kgo.Client, id int) {
 	for backoff.Sleep(writing, 40*time.Millisecond) {
 		w.mu.Lock()
@@ -119,7 +119,7 @@ func (w *workload) consume(cl *kgo.Client) {
 		if fetches.IsClientClosed() || w.ctx.Err() != nil {
 			return
 		}
-		// The library tells of a new session or a cut, and goes on by itself.
+		// The library reports a new session or a truncation, and goes on by itself.
 		fetches.EachError(func(_ string, partition int32, err error) { w.t.Logf("a consumer, partition %d: %v", partition, err) })
 		w.mu.Lock()
 		for r := range fetches.RecordsAll() {

@@ -78,7 +78,7 @@ func (m *mortal) die(wholeSite bool) string {
 	return strings.Join(strings.Fields(m.inUse.machines[1].once("lockstep switch --lost --to "+m.inUse.name, "Switched: ")), " ")
 }
 
-// revive starts what has died, and lets that cluster cut the records that only it has.
+// revive starts what has died, and lets that cluster hide the records that only it has.
 func (m *mortal) revive() {
 	m.Helper()
 	dead := m.other(m.inUse)

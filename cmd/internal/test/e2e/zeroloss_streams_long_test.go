@@ -159,7 +159,7 @@ func (m *mortal) startStreamsApp() *streamsApp {
 	m.Cleanup(func() { cancel(); reading.Wait(); writing.Wait() })
 	producer := c.client(kgo.DefaultProduceTopic(numbers), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
 	c.endInput = func() { endInput(); writing.Wait(); require.NoError(m, producer.Flush(ctx)) }
-	// While no balancer answers, franz-go may give up the records that it has never sent. The application can't get those.
+	// While no balancer responds, franz-go may give up the records that it has never sent. The application can't get those.
 	var send func(value string)
 	send = func(value string) {
 		producer.Produce(ctx, kgo.StringRecord(value), func(_ *kgo.Record, err error) {

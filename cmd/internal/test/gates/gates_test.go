@@ -146,7 +146,7 @@ func (f *fake) produce(n int, opts ...kgo.Opt) {
 	require.NoError(f.t, cl.ProduceSync(f.t.Context(), records...).FirstErr())
 }
 
-// always gives the same answer to every request of its kind.
+// always gives the same response to every request of its kind.
 func (f *fake) always(resp kmsg.Response) {
 	f.ControlKey(resp.Key(), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		f.KeepControl()

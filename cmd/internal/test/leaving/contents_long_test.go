@@ -92,7 +92,7 @@ func (s *migration) fillSegments(ctx context.Context, topic string) {
 	}
 }
 
-// cutRecords leaves three local records dead between mirrored ones.
+// cutRecords leaves three local records hidden between mirrored ones.
 func (s *migration) cutRecords(ctx context.Context, topic string) {
 	s.write(ctx, s.proxy, topic, 0, 3)
 	s.write(ctx, s.source, topic, 1010, 1015)
@@ -144,7 +144,7 @@ func (s *migration) sameNextRecords(ctx context.Context, shown map[string][]orac
 	}
 }
 
-// mirrorsAgain starts a rewritten topic. Its local records now look mirrored, and must still be cut.
+// mirrorsAgain fails a rewritten topic back. Its local records now look mirrored, and must still be hidden.
 func (s *migration) mirrorsAgain(ctx context.Context, topic string) {
 	out, code := s.l.CLI(ctx, "start", "--topic", topic, "--json")
 	require.Equal(s, 1, code)

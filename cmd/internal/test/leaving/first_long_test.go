@@ -24,7 +24,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// fuse ends a command when it has sent a number of requests that change something. The last one's answer is lost.
+// fuse ends a command when it has sent a number of requests that change something. The last one's response is lost.
 type fuse struct {
 	left atomic.Int64
 	blow func()

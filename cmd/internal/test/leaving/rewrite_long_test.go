@@ -20,7 +20,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka/oracle"
 )
 
-// pace counts the Produce requests of a copy, and how many of them were sent before an earlier one's answer.
+// pace counts the Produce requests of a copy, and how many of them were sent before an earlier one's response.
 type pace struct {
 	on                  atomic.Bool
 	sent, open, overlap atomic.Int64

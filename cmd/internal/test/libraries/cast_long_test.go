@@ -28,7 +28,7 @@ import (
 // outputPartitions is more than one, because kafkajs chooses partitions anew for a retry.
 const outputPartitions = 2
 
-// feederLibrary is franz-go in a process of its own, and so with gates of its own.
+// feederLibrary is franz-go in a process of its own, and so with pause points of its own.
 const feederLibrary = "feeder"
 
 // part is an actor, with the words for it in a table.
@@ -222,8 +222,8 @@ func begin(ctx context.Context, casts ...*cast) {
 	}
 }
 
-// closeGates waits until the writers stand at their gates, and producers have all their answers. The feeders come last,
-// because a transaction that copies the input needs some to reach its gate.
+// closeGates waits until the writers have paused, and producers have all their responses. The feeders come last, because a transaction that
+// copies the input needs some input to reach its pause point.
 func closeGates(ctx context.Context, casts ...*cast) {
 	for _, feeders := range []bool{false, true} {
 		closed := time.Now()
@@ -284,7 +284,7 @@ func (c *cast) end(ctx context.Context) {
 	c.await(ctx, 45*time.Second, func(p part) bool { return p.Role != foreign.Sharer || c.fate(p, story{end: time.Now()}).lost == 0 })
 }
 
-// read waits for the marker of the last acknowledged transaction, which follows its answer.
+// read waits for the marker of the last acknowledged transaction, which follows its response.
 func (c *cast) read(ctx context.Context, topic string, partition int32) {
 	var recs []oracle.Rec
 	last := -1

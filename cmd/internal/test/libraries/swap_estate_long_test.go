@@ -50,7 +50,7 @@ func TestSwapToEveryMechanism(t *testing.T) {
 	e.keepsNoSecret(ctx, e.Lockstep, e.at[:]...)
 }
 
-// work lets the brokers' sessions run out while the clients are idle, while they are busy, and while their answers are held.
+// work lets the brokers' sessions run out while the clients are idle, while they are busy, and while their responses are held.
 func (e *mixedEstate) work(ctx context.Context, when string) {
 	var running sync.WaitGroup
 	start := func(step func(*tenant)) {
@@ -82,7 +82,7 @@ func (e *mixedEstate) work(ctx context.Context, when string) {
 
 	e.Verb(ctx, nil, "pause", "--all")
 	var resumed atomic.Bool
-	for range 2 { // the second write needs a renewal while the answer to the first is held
+	for range 2 { // the second write needs a renewal while the response to the first is held
 		start(func(u *tenant) {
 			u.send(ctx, u.careful)
 			assert.True(e.t, resumed.Load(), "the write of %s was not held", u.name)

@@ -74,7 +74,7 @@ func TestSwapRefusesLikeABroker(t *testing.T) {
 				heard[i] = w.heard
 			}
 			t.Logf("%s: %q", name, heard[0])
-			// In the middle of a login, a broker answers ILLEGAL_SASL_STATE before it closes. A front parses no such request.
+			// In the middle of a login, a broker responds with ILLEGAL_SASL_STATE before it closes. A front parses no such request.
 			assert.Equal(t, slices.DeleteFunc(heard[0], func(s string) bool { return s == "Produce 34" }), heard[1], name)
 			if c.admitted {
 				records += 2
@@ -131,7 +131,7 @@ func (r *swapRig) loginCases(ctx context.Context, version int16, broker string, 
 	for _, l := range logins {
 		m := l.Mechanism
 		wrong := with(mechanismOf(foreign.Login{Mechanism: m, User: l.User, Password: canary + "other"}, ""))
-		// A broker refuses an unknown SCRAM user one step earlier, and so tells who exists. A front must answer as for a wrong password.
+		// A broker refuses an unknown SCRAM user one step earlier, and so tells who exists. A front must respond as for a wrong password.
 		unknown := func(w *wire) {
 			if m != "PLAIN" && w.RemoteAddr().String() == broker {
 				wrong(w)

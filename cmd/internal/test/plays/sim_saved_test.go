@@ -58,7 +58,7 @@ func found() []string {
 		"peer: switch; switch; wait 30; lose",
 		// An instance ended between taking a transactional id and storing that, and the producer was fenced (W23).
 		"pair: switch; drop-ledger",
-		// An instance woke up to an old answer, and the report took the source for unchanged until then.
+		// An instance woke up to an old response, and the report took the source for unchanged until then.
 		"pair far: freeze front-1 9000; freeze front-2 9000; wait 2000; sever",
 		// The verdict counted on records that a killed instance had had only in memory.
 		"peer pair far: restart peer-1; wait 6363; elect old; wait 2; settle; kill front-2; wait 1624; elect new; wait 217; lose; wipe",
@@ -96,7 +96,7 @@ func found() []string {
 		"sites peer waves: move app; empty",
 		// The check said yes, although members that a failover had left behind kept a share group's offsets from being written.
 		"peer hasty: kill peer-1; wait 2874; slow clients new 217; wait 11; rebuild-ledger; mute new front-1; wait 2131; slow new old 57; wait 2862; lose; cut front-1 new; wait 11747; kill peer-1; wait 10; late; restart front-1; wait 32; fence old writing; switch; haunt",
-		// The instances started over with the moved ledger, and forgot a batch whose producer had no answer yet (W3).
+		// The instances started over with the moved ledger, and forgot a batch whose producer had no response yet (W3).
 		"pair far same: move-ledger 21874; cut front-1 old; wait 2793; fence new silent; lose; elect new; wait 10904; kill front-1; wait 1379; wipe; detach; kill front-1; wait 357; mute new front-1; wait 331; haunt; meddle armed replace none 0",
 		// A site was cut off from clients and brokers. It then delivered an old InitProducerId, which fenced its own producer (W21).
 		"sites peer far waves hasty: mute new old; wait 2138; mute clients new; wait 369; divide; wait 20; lull 22; move readers; wait 2846; aim dc1; empty",
@@ -104,11 +104,11 @@ func found() []string {
 		"sites peer brokers far waves acks1 packed: lull 51; move readers; wait 2589; aim dc1; meddle complete create none 0; slow new old 409; wait 2182; kill front-1; wait 27; mend; move app; move readers; wait 230; aim shop; kill front-1; wait 10332; freeze peer-1 11377; wait 102; fence old writing; die old; haunt",
 		// The lost side copied a new topic before its ledger had heard of the failover, and its bound left the other topics out.
 		"peer: begin-switch 218; switch; lose; create 7729",
-		// An offset was cut to the end from before its records had arrived, and the bound counted it as carried.
+		// An offset was lowered to the log's end from before its records had arrived, and the bound counted it as copied.
 		"peer brokers far acks1 packed hasty rash: kill peer-1; wait 123; kill peer-1; wait 42; rebuild-ledger; settle; begin-switch 28; cut peer-1 new; wait 23; crash new 0; wait 39; probe; freeze peer-1 5391; wait 217; kill front-1; wait 24; mend; meddle pointed none offsets 44",
 		// A killed driver left members behind. They kept offsets from being written, and the bound took their group for one that had moved.
 		"sites peer far zero txn hasty rash: settle; begin-switch 0; pointed; kill front-1; wait 30; settle; settle; lull 854; begin-switch 350; kill front-1; wait 22; slow new old 211; wait 11469; probe",
-		// A sync of the groups came just after a failback, whose cut made the source's commits look complete (R9).
+		// A sync of the groups came just after a failback, whose truncation made the source's commits look complete (R9).
 		"sites peer far acks1 rash pipes: kill front-1; wait 2506; slow new old 43; wait 3610; lose; late",
 		// franz-go gave no name after two connections were reset, and heard that it was no member. About one schedule in ten shows it.
 		"sites peer zero txn waves packed pipes: move dc1; lull 2358; move shop; wait 477; aim app; wait 4000; restart peer-1; wait 476; freeze peer-1 11657; wait 47; sever; probe; settle; move app; lull 35; move app; wait 1313; aim shop; settle; lull 77; begin-switch 3; die old",
@@ -127,7 +127,7 @@ func afterTheDecision() []string {
 		"sites peer far: settle; begin-switch 0; pointed; die old",
 		// The clients came back to a ledger that was still HELD, and no note told the producers to abort (W5).
 		"sites peer far: settle; begin-switch 0; pointed; die new",
-		// The topics are quiet (W36).
+		// The topics are idle (W36).
 		"sites peer pair far: settle; lull 4000; begin-switch 0; pointed; kill front-1; wait 3000; probe",
 	}
 }
@@ -145,7 +145,7 @@ func withZeroLoss() []string {
 		"sites peer pair brokers zero: settle; mute new front-1; wait 3000; mend; wait 100; lose",
 		// Retries of batches that a killed owner had mirrored left a gap in the sequences, and killed the producer (W3).
 		"sites peer zero: kill front-1; wait 2932; mend; freeze peer-1 5320; wait 1836; lose",
-		// The clients came back before their cluster had followed them, and the cut records could not be imported.
+		// The clients came back before their cluster had followed them, and the diverged records could not be imported.
 		"sites peer zero: switch; wait 28; sever; probe",
 		// The report named the offsets from the copy's end on, but readers had got a transaction below it that lacked its marker.
 		"sites peer zero far: pause orders; wait 74; lift; wait 1537; lose",
@@ -154,10 +154,10 @@ func withZeroLoss() []string {
 		"sites peer zero goon: switch; wait 23; kill peer-1; wait 4648; lose; late",
 		// A successor left an aborted transaction out. The report named it as lost, and its producer's next one was appended again.
 		"sites peer zero far txn: elect old; wait 359; kill front-1; wait 12792; lose; late",
-		// The owners lost their partitions with the destination, and forgot the batches whose answers were held (W3).
+		// The owners lost their partitions with the destination, and forgot the batches whose responses were held (W3).
 		"sites peer zero far goon: blackout new; wait 3858; collapse",
 		"sites peer zero brokers goon: blackout new; wait 3638; collapse",
-		// The answer to a commit is lost at a switch. Only the epoch of its markers tells that it has succeeded.
+		// The response to a commit is lost at a switch. Only the epoch of its markers tells that it has succeeded.
 		"sites peer zero far txn: wait 4000; settle; begin-switch 379; mute new clients; wait 4939; probe",
 		// A commit had waited behind a cut link, and ended its producer's next transaction when that came back (W21).
 		"sites peer zero far: switch; wait 3323; pause output; wait 7; cut front-1 new; wait 6254; sever; probe; late",

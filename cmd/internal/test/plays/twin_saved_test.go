@@ -30,11 +30,11 @@ func savedTwinHistories() []string {
 	return []string{
 		// A deleted topic whose copy had not begun was back, and the report did not name it.
 		"peer: create alpha 1; mend; reset readers beta 0 9; delete alpha; switch",
-		// The gate advised a start that was refused.
+		// The gate advised a failback that was refused.
 		"peer: create alpha 1; settle; stop alpha; switch",
 		// The peer took an empty topic over when its stopped copy was deleted.
 		"peer: create alpha 1; stop alpha; switch",
-		// The stop of one topic began a failback on the cluster that the clients used.
+		// The failover of one topic began a failback on the cluster that the clients used.
 		"peer: create alpha 1; write alpha 0 4; settle; stop alpha; break-file; write alpha 0 1",
 		"peer: switch; create alpha 1; write alpha 0 4; settle; stop alpha; break-file; write alpha 0 1; switch",
 		// A partition that DeleteRecords had emptied could not follow.
@@ -73,7 +73,7 @@ func savedTwinHistories() []string {
 		"slow: create alpha 1; write alpha 0 8; switch; reset readers alpha 0 5; switch; delete-group readers; switch",
 		// A new topic waited for the next regular sync of an instance that had not seen it.
 		"slow: settle; create alpha 2; second; settle",
-		// No gate named a topic whose stopped copy was deleted, and every switch was given up.
+		// No gate named a topic whose failed-over copy was deleted, and every switch was given up.
 		"peer: create alpha 1; write alpha 0 2; settle; switch; settle; stop alpha; stray-delete alpha; restart peer; switch",
 		// The copy of a new topic began with the id of the stopped one that had just been deleted.
 		"peer slow: create beta 1; write beta 0 9; settle; delete beta; create beta 2; stop beta; write beta 0 8; switch",
@@ -89,7 +89,7 @@ func savedTwinHistories() []string {
 		"peer follow slow: create gamma 1; write gamma 0 9; stop gamma; delete gamma; create gamma 2; write gamma 0 4; switch",
 		// A group that was deleted just after a switch stayed in the partitions that were aligned late.
 		"peer slow: create beta 2; write beta 0 3; commit odd beta 0 9; settle; grow beta; write beta 2 4; switch; delete-group odd; settle",
-		// A stop's copy of a compacted topic began below the log's start, and never ended.
+		// A failover's copy of a compacted topic began below the log's start, and never ended.
 		"peer: create beta 1; write beta 0 4; write beta 0 3; trim beta 0 4; switch; config beta cleanup.policy=compact; switch",
 		// Every switch was given up over a topic that the peer mirrored from the new cluster.
 		"peer: create alpha 1; stray-create; write own 0 2; switch; switch",
@@ -127,7 +127,7 @@ func savedTwinHistories() []string {
 		// The start of an emptied log jumped over the hole that came next.
 		"peer: create gamma 1; write gamma 0 2; switch; trim gamma 0 2; settle; switch; abort gamma 0 1; switch",
 		"peer: create gamma 1; write gamma 0 2; trim gamma 0 2; switch; abort gamma 0 1; write gamma 0 1; switch; switch",
-		// A start that was refused made a held partition writable, and the new topic kept the old one's id.
+		// A failback that was refused made a HELD partition writable, and the new topic kept the old one's id.
 		"peer follow: create alpha 1; write alpha 0 8; switch; switch; settle; lose; delete alpha; create alpha 1; write alpha 0 1; switch",
 		// A topic that had grown during its pause could not be resumed.
 		"peer: create gamma 1; settle; pause gamma; grow gamma; write gamma 1 2; switch",
@@ -150,7 +150,7 @@ func savedTwinHistories() []string {
 		"peer follow: create beta 2; delete beta; switch",
 		// A switch did not wait for a deletion that a regular sync had just begun, and left the topic's successor behind.
 		"peer follow sites: create beta 1; write beta 0 4; switch; switch; check; switch; delete beta; create beta 1; write beta 0 5; switch",
-		// An offset that arrived after the stop counted as a client's own, so it came back after its deletion.
+		// An offset that arrived after the failover counted as a client's own, so it came back after its deletion.
 		"peer sites: create alpha 1; commit readers alpha 0 9; second; switch; restart peer; reset readers alpha 0 3; kill first; delete-offset readers alpha 0; settle; switch",
 		// A switch right after a lost site's return took a topic that needed a failback for an echo, and left its records behind.
 		"follow peer sites: create beta 2; commit readers beta 1 5; transact beta 1 2; settle; write beta 2 9; lose; commit readers beta 1 11; switch",
@@ -193,21 +193,21 @@ func savedTwinHistories() []string {
 		"peer sites: create beta 1; create gamma 1; write gamma 0 4; settle; delete beta; create beta 1; write beta 0 2; commit readers gamma 0 2; switch",
 		// A wave's group took its offset along from one topic to another of the same name.
 		"peer sites waves: create alpha 1; write alpha 0 4; commit tools alpha 0 3; switch; delete alpha; create alpha 1; write alpha 0 9; back; commit tools alpha 0 1; switch",
-		// A topic that had become compacted was copied at its stop, and that copy ended before a transaction's marker.
+		// A topic that had become compacted was copied at its failover, and that copy ended before a transaction's marker.
 		"peer: create gamma 1; settle; config gamma cleanup.policy=compact; transact gamma 0 3; settle; switch",
-		// A command for a moved wave's topic went to the half that copies the other way.
+		// A command for a moved wave's topic went to the instance's part that copies the other way.
 		"peer sites waves: create beta 1; switch; switch; settle; delete beta; look dc1",
 		// A wave whose only topic was deleted before its copy began was given up, for offsets that no group could have.
 		"peer sites waves: create alpha 1; write alpha 0 7; create beta 1; write beta 0 9; write alpha 0 3; switch; delete beta; switch",
-		// The advice for a wave that needed a failback went to the half of its mirror, which had gone back.
+		// The advice for a wave that needed a failback went to the instance's part for its mirror, which had gone back.
 		"peer sites waves: create gamma 1; switch; transact gamma 0 4; settle; transact gamma 0 3; lose; back; create beta 1; write beta 0 9; back",
-		// Answers about the other cluster came from a copy or a leftover, and an end fell below a transaction's marker.
+		// Responses about the other cluster came from a copy or a leftover, and an end fell below a transaction's marker.
 		"peer sites waves: create alpha 1; create beta 1; transact alpha 0 2; commit tools alpha 0 2; look tools; switch; look tools; delete-group tools; switch; config beta compression.type=gzip; look dc1",
 		// A switch was refused instead of waiting for the copy of a new partition that its clients read.
 		"peer sites waves: create alpha 1; write alpha 0 7; create gamma 1; write gamma 0 4; as billing; trim alpha 0 6; look tools; look tools; finish; pause beta; commit billing gamma 0 10; grow alpha; write alpha 1 2; as dc1; grow gamma; write gamma 1 1; create beta 2; grow alpha; write alpha 2 2; switch",
 		// The front still refuses compaction when a trim has removed the hidden records.
 		"peer: create beta 1; write beta 0 2; switch; stray-write beta 0; switch; trim beta 0 5; config beta cleanup.policy=compact,delete",
-		// An instance that was killed just after the decision said "switched" before the stops had followed.
+		// An instance that was killed just after the decision said "switched" before the failovers had followed.
 		"peer follow: create beta 1; write beta 0 2; crash-switch first 204",
 		// A group that a moved wave has adopted stays with that wave, whatever its name.
 		"waves: create alpha 1; create beta 2; switch; as tools; commit odd alpha 0 7; switch; back; commit odd alpha 0 7",
@@ -237,7 +237,7 @@ func savedTwinHistories() []string {
 		"peer slow: create gamma 2; switch; reset readers gamma 0 6; config gamma retention.ms=3600000; commit odd gamma 0 8; delete gamma; create gamma 2; switch",
 		// A check said ready for a topic that needed a failback, because a row from before the failover hid it.
 		"peer sites: create gamma 2; write gamma 0 8; kill peer; transact beta 0 1; pause gamma; stall; commit queue gamma 0 4; stray-delete-group queue; settle; lose; commit queue gamma 0 9; grow gamma; write gamma 2 3; check; switch; create beta 1; write beta 0 9; switch; commit billing beta 0 1; switch",
-		// The slower of two instances that added the same partitions took the brokers' answer for a refusal.
+		// The slower of two instances that added the same partitions took the brokers' response for a refusal.
 		"peer sites slow: create gamma 2; write gamma 0 2; restart first; commit readers gamma 1 5; create alpha 2; delete-group queue; config alpha retention.ms=3600000; pause alpha; write alpha 1 6; settle; config gamma cleanup.policy=; config beta cleanup.policy=compact,delete; switch; write gamma 0 7; grow gamma; write gamma 2 1; write alpha 1 2; grow gamma; write gamma 3 1; switch",
 	}
 }

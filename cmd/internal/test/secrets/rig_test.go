@@ -183,7 +183,7 @@ func (r *rig) client(ca *tlstest.CA, subject string) *tls.Config {
 	}
 }
 
-// dial connects to the front, and has a request answered there. Without settings it uses no TLS.
+// dial connects to the front, and waits for the response to one request. Without settings it uses no TLS.
 func (r *rig) dial(settings *tls.Config, login ...sasl.Mechanism) (*kconn.Conn, error) {
 	d := &kconn.Dialer{DialFunc: r.Host.DialContext, ClientID: "app", SASL: login, RequestTimeout: 2 * time.Hour}
 	if settings != nil {

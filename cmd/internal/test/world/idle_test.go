@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
-// counted is a cluster that counts how often requests name a partition of the topic "idle", or make an answer name it.
+// counted is a cluster that counts how often requests name a partition of the topic "idle", or make a response name it.
 type counted struct {
 	*kfake.Cluster
 	cl *kgo.Client

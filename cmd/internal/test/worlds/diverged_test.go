@@ -15,7 +15,7 @@ import (
 
 // A record counts as diverged or late only with evidence that the cluster in use lacks it.
 
-// stray writes a record at the primary's brokers.
+// stray writes a record directly at the primary's brokers.
 func (s *twoSites) stray(value string) {
 	s.Helper()
 	cl := s.Client(s.Net.Host(primary, "stray"), s.clusters[primary].Addr(0))

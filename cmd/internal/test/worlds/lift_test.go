@@ -109,7 +109,7 @@ func TestTheReportAfterALiftPromisesNothing(t *testing.T) {
 	})
 }
 
-// A lift claims nothing, so the failover counts when the link returns.
+// A lift doesn't declare a cluster lost, so the failover counts when the link returns.
 func TestALiftBehindAFailoverIsNoDispute(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
 		s.link(true)

@@ -69,7 +69,7 @@ func TestAZombieOfTheConsumerProtocolStaysFenced(t *testing.T) {
 	})
 }
 
-// onUpgrade lets f answer the heartbeats that upgrade seats, unless it returns nil.
+// onUpgrade lets f respond to the heartbeats that upgrade seats, unless it returns nil.
 func (a *audience) onUpgrade(f func(group string) *kerr.Error) {
 	a.Destination.ControlKey(kmsg.ConsumerGroupHeartbeat.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		q := r.(*kmsg.ConsumerGroupHeartbeatRequest)

@@ -19,7 +19,7 @@ import (
 // unwrapped lets a pattern match a text whose lines are wrapped.
 func unwrapped(pattern string) string { return strings.ReplaceAll(pattern, " ", `\s+`) }
 
-// onSeats lets f answer the JoinGroup of each seat at the new cluster with an error, unless it returns nil.
+// onSeats lets f respond to the JoinGroup of each seat at the new cluster with an error, unless it returns nil.
 func (a *audience) onSeats(f func(*kmsg.JoinGroupRequest) *kerr.Error) {
 	a.Destination.ControlKey(kmsg.JoinGroup.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		q := r.(*kmsg.JoinGroupRequest)

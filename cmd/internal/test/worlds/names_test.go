@@ -102,7 +102,7 @@ var withoutClients = map[string]string{
 	"groups":  "it prints only its help",
 }
 
-// pageData are the answers from which the status page draws itself and its dialogs.
+// pageData are the responses from which the status page draws itself and its dialogs.
 var pageData = []string{
 	"overview", "tables", "waves", "switch?mirror=dc1&to=NEW", "switch/check?mirror=dc1&to=NEW",
 	"preview?verb=pause&mirror=dc1", "preview?verb=stop&mirror=dc1", "preview?verb=start&mirror=dc1",

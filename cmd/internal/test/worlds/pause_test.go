@@ -126,7 +126,7 @@ func (s *twoParts) try(line string) (out, problems string, code int) {
 	return s.Shell(s.Context(), s.Net.Host("site", "operator"), s.dir, "lockstep switch --mirror dc1 "+line)
 }
 
-// settle waits until all partitions are mirrored, and have been quiet for a while.
+// settle waits until all partitions are mirrored, and have been idle for a while.
 func (s *twoParts) settle(back bool) {
 	ctx, cancel := context.WithTimeout(s.Context(), 2*time.Minute)
 	defer cancel()

@@ -85,11 +85,11 @@ func TestW39SomebodyMeddlesPastTheFront(t *testing.T) {
 	}
 }
 
-// The way back cuts such a record, and the log then ends just where the copy does.
+// The failback hides such a record, and the log then ends just where the copy does.
 func TestW39TheWayBackOvertakesTheLastReading(t *testing.T) {
 	for _, c := range []struct {
 		act, says string
-		more      int32 // partitions; with many, the quiet ones are not read behind the fence
+		more      int32 // partitions; with many, the idle ones are not read behind the switch's fence
 	}{
 		{"write", "somebody writes to alpha past the front", 1},
 		{"write", "somebody writes to alpha past the front", 1000},
@@ -161,7 +161,7 @@ func TestW39WithoutLogDirectoriesTheAssuranceHasAReservation(t *testing.T) {
 	}, "alpha")
 }
 
-// refuse gives the same answer to every request of its kind.
+// refuse gives the same response to every request of its kind.
 func refuse(c *world.Cluster, answer kmsg.Response) {
 	c.ControlKey(answer.Key(), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()

@@ -18,7 +18,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/kafka/logread"
 )
 
-// afterSurvey calls f when the next attempt has read the ends, and is about to prepare its stops.
+// afterSurvey calls f when the next attempt has read the ends, and is about to prepare its failovers.
 func (s *twoParts) afterSurvey(f func() error) (wait func()) {
 	time.Sleep(checkpointed)
 	s.mu.Lock()

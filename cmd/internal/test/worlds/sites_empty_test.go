@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A partition that was empty at the failover shares nothing with its copy. The usual failback must still cut what it has
-// taken since, both on a cluster that has followed before and on one that hasn't, and as soon as the link is back.
+// A partition that was empty at the failover shares nothing with its copy. The usual failback must still hide what was written to it since,
+// both on a cluster that has followed before and on one that hasn't, and as soon as the link is back.
 func TestFailbackOfAPartitionThatWasEmpty(t *testing.T) {
 	for _, c := range []struct {
 		name, lost string
@@ -56,7 +56,7 @@ func TestAFailbackDoesNotWaitForTheNextSyncOfTopics(t *testing.T) {
 	})
 }
 
-// Such a copy gets a filler record at its stop, which is deleted again (W20). That takes none of the source's offsets.
+// Such a copy gets a filler record at its failover, which is deleted again (W20). That takes none of the source's offsets.
 func TestACopyOfOnlyAbortedRecordsIsNotTakenForTrimmed(t *testing.T) {
 	runTwoSites(t, func(s *twoSites) {
 		require.NoError(s, s.clusters[primary].CreateTopic("idle", 1, nil))

@@ -402,7 +402,7 @@ func TestW24ASiteThatComesBackAloneStaysShut(t *testing.T) {
 		require.Error(s, s.instances[primary].AwaitReady(20*time.Second))
 		require.Contains(s, s.standing(primary).Shut, "the clients may have moved")
 
-		// Opposite claims move nobody.
+		// If each cluster is declared lost by the other site, no client moves.
 		s.run(primary, "switch --to primary --lost")
 		s.write(clients[primary], "on the primary")
 		s.link(false)

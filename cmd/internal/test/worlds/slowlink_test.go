@@ -66,7 +66,7 @@ func (s slowSite) awaitStored(c *world.Cluster, topic string, records int64) {
 	require.NotRegexp(s, "i/o timeout|deadline exceeded", s.Logged(0)+s.Logged(1))
 }
 
-// On the way back, the proxy in between gathers each answer before the mirror gets a byte of it.
+// On the way back, the proxy in between gathers each response before the mirror gets a byte of it.
 func TestASlowLinkCopiesInBothDirections(t *testing.T) {
 	runSlow(t, world.TwoSites, func(s slowSite) {
 		s.crawl("old", "new")

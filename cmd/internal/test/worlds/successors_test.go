@@ -83,7 +83,7 @@ func TestW32FencedStaysFencedAfterAFailover(t *testing.T) {
 				old := s.transactor(standby, protocol)
 				require.NoError(s, s.work(old, "first"))
 				successor := s.idle(protocol)
-				if !protected { // only then may the note be later than the answer
+				if !protected { // only then may the ledger note be later than the response
 					time.Sleep(time.Second)
 				}
 				s.lose(primary)
@@ -238,7 +238,7 @@ func TestW32ANewProducerWaitsForTheStandby(t *testing.T) {
 	})
 }
 
-// twice sends a request again, as a producer does that has missed the answer. It must get the same one.
+// twice sends a request again, as a producer does that has missed the response. It must get the same one.
 func twice[R kmsg.Response](s *twoSites, q kmsg.Request) R {
 	s.Helper()
 	cl := s.client(standby, kgo.MaxVersions(kversion.V4_1_0()))

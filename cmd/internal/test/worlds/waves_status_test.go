@@ -37,7 +37,7 @@ func TestStatusHasOneLineForEachWave(t *testing.T) {
 		s.Expect("list", 0, "^Lockstep has 1 mirror and 2 waves,")
 		c.End()
 
-		// Their connections spread over both instances, and the one that answers knows of all.
+		// Their connections spread over both instances, and the one that responds knows of all.
 		const odd = "\x1b[2J`lockstep lift`"
 		for _, id := range []string{"stray-1", "stray-2", "stray-3", odd} {
 			require.ErrorIs(s, writeAs(s, id, "out"), kerr.PolicyViolation)

@@ -84,7 +84,7 @@ func TestWavesGoBack(t *testing.T) {
 	for _, shape := range []world.Shape{world.WithPeer, world.TwoSites} {
 		t.Run(string(shape), func(t *testing.T) {
 			onPipeline(t, shape, "", func(s *estate.Deployment, c *estate.Workload) {
-				// The waves inherit what an earlier round trip has left: marks, epochs, and the producers' identities.
+				// The waves inherit what an earlier round trip has left: switch sequence numbers, epochs, and the producers' identities.
 				s.Switch("dc1")
 				time.Sleep(5 * time.Second)
 				s.Switch("dc1", "--back")

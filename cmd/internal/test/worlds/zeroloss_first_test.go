@@ -48,7 +48,7 @@ func (s *twoSites) stored(site, topic string) (n int64) {
 	return n
 }
 
-// flows demands that each protected write is answered soon, for ten seconds.
+// flows demands that each protected write gets its response soon, for ten seconds.
 func (s *twoSites) flows(cl *kgo.Client, padding int) {
 	s.Helper()
 	for n := range 20 {
@@ -95,13 +95,13 @@ func TestProtectedWritesPassABacklogInRanges(t *testing.T) {
 		s.pile(s.direct(primary), "bulk", records)
 		s.flows(clients[primary], 20_000)
 		copied := s.stored(standby, "bulk")
-		overOne := int64(time.Since(began)/(2*delay)) * window / piledBytes // a connection carries one window in each round trip
+		overOne := int64(time.Since(began)/(2*delay)) * window / piledBytes // a connection carries one TCP window in each round trip
 		require.Greater(s, copied, 2*overOne, "more than two connections have carried it")
 		require.Less(s, copied, int64(records), "the backlog has lasted")
 	})
 }
 
-// After a switch, the mirror reads through the proxy's handlers, which need memory for each answer.
+// After a switch, the mirror reads through the proxy's handlers, which need memory for each response.
 func TestProtectedWritesPassABacklogThatFillsTheMemory(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
 		require.NoError(s, s.clusters[primary].CreateTopic("bulk", 16, nil))

@@ -106,7 +106,7 @@ func TestAnOutageBelowAWritesTimeoutFailsNoWrite(t *testing.T) {
 	})
 }
 
-// The journal still has the marks of the clients' first stay on the primary.
+// The journal still has the safe offsets of the clients' first stay on the primary.
 func TestNoEndGoesBackAfterASwitch(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
 		s.switchTo(primary, standby)

@@ -67,7 +67,7 @@ func retryAcross(t *testing.T, firstLedger string, replace func(*twoSites)) {
 		s.inNames("status", "^Ready to fail over")
 		s.clusters[primary].Down()
 		s.inNames("switch --to standby --lost", "^Switched: ")
-		time.Sleep(30 * time.Second) // the client gives up on the answer that is still on its way
+		time.Sleep(30 * time.Second) // the client gives up on the response that is still on its way
 		s.Net.SetLink(standby, place, simnet.Link{})
 		s.arrives(done, time.Minute)
 		s.written = append(s.written, "not answered")

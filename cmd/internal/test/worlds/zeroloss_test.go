@@ -219,7 +219,7 @@ func TestAPlannedSwitchKeepsTheHold(t *testing.T) {
 	})
 }
 
-// Small answers for another partition make a fetcher pause, unless it has a protected one.
+// Small responses for another partition make a fetcher pause, unless it has a protected one.
 func TestProtectedPartitionsKeepNoPace(t *testing.T) {
 	runProtected(t, holding, func(s *twoSites, clients map[string]*kgo.Client) {
 		s.Net.ResetLinks()
@@ -346,7 +346,7 @@ func TestRecordsBehindAHangingTransactionOutliveTheirOwner(t *testing.T) {
 		s.lose(primary)
 		require.NoError(s, s.instances[standby].Kill())
 		s.start(standby)
-		time.Sleep(2 * time.Minute) // longer than the spool keeps what no window needs
+		time.Sleep(2 * time.Minute) // longer than the spool keeps what no transaction buffer needs
 		report := strings.Join(strings.Fields(s.run(standby, "switch --to standby --lost")), " ")
 		require.Contains(s, report, isWhole)
 		require.Contains(s, report, "But transactions whose markers have not reached t are absent there")

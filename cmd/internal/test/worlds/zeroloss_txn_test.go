@@ -112,7 +112,7 @@ func (x transaction) commit() <-chan error {
 	return done
 }
 
-// commitAgain does what its producer would do at another site, if it had got no answer.
+// commitAgain does what its producer would do at another site, if it had got no response.
 func (x transaction) commitAgain(site string, protocol kgo.Opt) error {
 	a, err := x.end().RequestWith(x.Context(), x.client(site, protocol))
 	require.NoError(x, err)
@@ -205,7 +205,7 @@ func TestAnAcknowledgedCommitOutlivesEachSiteAndItsOwner(t *testing.T) {
 	})
 }
 
-// The source commits, but neither its answer nor a marker reaches the journal.
+// The source commits, but neither its response nor a marker reaches the journal.
 func TestACommitThatTheStandbyHasMissedIsAbsentAndNotAcknowledged(t *testing.T) {
 	withEachProtocol(t, func(t *testing.T, protocol kgo.Opt) {
 		runTransacting(t, transacting, func(s *twoSites) {

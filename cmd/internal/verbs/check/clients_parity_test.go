@@ -17,7 +17,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/fakekafka"
 )
 
-// answer has a cluster answer the requests of one type for which fill returns true.
+// answer makes a cluster respond to the requests of one type for which fill returns true.
 func answer[Q kmsg.Request, A kmsg.Response](c *kfake.Cluster, key kmsg.Key, fill func(Q, A) bool) {
 	c.ControlKey(key.Int16(), func(q kmsg.Request) (kmsg.Response, error, bool) {
 		c.KeepControl()

@@ -42,7 +42,7 @@ func TestCost(t *testing.T) {
 
 func TestCostWithoutTheRightToAsk(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
-		// Before version 3, a broker's refusal is just an empty answer.
+		// Before version 3, a broker's refusal is just an empty response.
 		for _, code := range []int16{kerr.ClusterAuthorizationFailed.Code, 0} {
 			src, dst := cluster(t, "S", kfake.SeedTopics(1, "orders")), cluster(t, "D")
 			src.ControlKey(kmsg.DescribeLogDirs.Int16(), func(req kmsg.Request) (kmsg.Response, error, bool) {

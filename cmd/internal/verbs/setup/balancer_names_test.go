@@ -21,7 +21,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/test/testkafka"
 )
 
-// nameServer answers every question for an IPv4 address with ip, and says that the name is unknown until found is set.
+// nameServer responds to every query for an IPv4 address with ip, and says that the name is unknown until found is set.
 func nameServer(t *testing.T, ip string, found *atomic.Bool, refused *atomic.Int32) net.Addr {
 	c, err := net.ListenPacket("udp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -159,7 +159,7 @@ func TestHAProxyPrefersItsSiteAndDropsAHungInstance(t *testing.T) {
 		}))
 		return conns
 	}
-	// echoes fails if the connection neither answers nor ends.
+	// echoes fails if the connection neither responds nor ends.
 	echoes := func(c net.Conn) bool {
 		require.NoError(t, c.SetDeadline(time.Now().Add(time.Minute)))
 		_, _ = c.Write([]byte("ping~"))

@@ -203,7 +203,7 @@ func TestDifferences(t *testing.T) {
 	}
 }
 
-// UL: a leader epoch of another number, and an epoch chain that doesn't fit.
+// UL: a leader epoch of another number, and a leader epoch history that doesn't fit.
 func TestEpochDiffers(t *testing.T) {
 	bubble.Test(t, func(t *bubble.T) {
 		p := newPair(t)
@@ -244,7 +244,7 @@ func TestOneBadTopicLeavesTheOthersCompared(t *testing.T) {
 		p := newPair(t)
 		p.topic("denied", 1, nil)
 		p.topic("good", 1, nil)
-		// A broker refuses a question for such a topic, and leaves it out of the list of all.
+		// A broker refuses a request for such a topic, and leaves it out of the list of all.
 		own, err := kgo.NewClient(p.opts(p.dst)...)
 		require.NoError(t, err)
 		defer own.Close()

@@ -94,7 +94,7 @@ func TestPositions(t *testing.T) {
 	}
 }
 
-// Java's Admin answers every kind of offset; both producers write; a refused write is reported with its error.
+// Java's Admin returns every kind of offset; both producers write; a refused write is reported with its error.
 func TestOffsetsAndProducers(t *testing.T) {
 	testkafka.Require(t, "python3")
 	c := kafka.Source(t)

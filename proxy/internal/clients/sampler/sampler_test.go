@@ -47,7 +47,7 @@ func (t *talk) send(key, version int16, body []byte) (sampled bool) {
 	return sampled
 }
 
-// say sends a request. A nil answer stands for one without an error.
+// say sends a request. A nil response stands for one without an error.
 func (t *talk) say(q kmsg.Request, answer kmsg.Response) {
 	t.send(q.Key(), q.GetVersion(), q.AppendTo(nil))
 	if answer == nil {
