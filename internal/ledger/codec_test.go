@@ -195,11 +195,17 @@ func TestFormatIsPinned(t *testing.T) {
 // A field more, at any depth, is a new format number too: what a sample leaves
 // out would be refused by a program that doesn't know it, as garbled.
 func TestFieldsArePinned(t *testing.T) {
+	// The names of Go types are not stored, but the golden files have them, and never change.
+	pinnedNames := strings.NewReplacer(
+		"ledger.LastMirrored ", "ledger.Pair ",
+		"ledger.Truncation ", "ledger.Cut ",
+		"ledger.WriteActivity ", "ledger.Writing ",
+	)
 	for kind := KindPartitionState; kind <= KindNote; kind++ {
 		for format := kind.baseFormat(); format <= kind.Format(); format++ {
 			var lines []string
 			fieldsOf(kind.storedType(), "", format, &lines)
-			now := strings.Join(lines, "\n") + "\n"
+			now := pinnedNames.Replace(strings.Join(lines, "\n")) + "\n"
 			require.Equal(t, string(golden(t, []byte(now), fmt.Sprint("format", format), fmt.Sprintf("fields-%d.txt", kind))), now,
 				"kind %d has other fields than format %d: give a new field the tag since:\"%d\"", kind, format, kind.Format()+1)
 		}

@@ -48,7 +48,11 @@ func (id *ID) UnmarshalText(b []byte) error {
 // PartitionState is the main ledger entry of one mirrored partition. It holds the partition's state, such as MIRRORING, and the results of
 // the last failover and failback. It also maps the brokers' offsets to the offsets that clients see. The values that a [View] returns are
 // shared, so change only the copy that [PartitionState.Next] returns.
-type PartitionState struct {
+type PartitionState = Record
+
+// Record is the ledger entry with the state of one mirrored partition, and not a Kafka record. Code calls it [PartitionState].
+// The type keeps this name because a released signature of package mirror has it.
+type Record struct {
 	V         int // the format version that was read; Encode ignores it
 	Mirror    string
 	Topic     string

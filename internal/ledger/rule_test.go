@@ -37,19 +37,19 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 		pattern string
 		places  []string // files, or folders
 	}{
-		"wait with View.Sync or View.Since; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
+		"wait with View.Sync or View.SyncedSince; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
 			"cmd/internal/app/status.go", "internal/status/monitor/facts.go",
 			"internal/zeroloss/enforcer", "internal/ledger/restore/rename.go",
 			"internal/control/select.go", "mirror/status_uncopied_topics.go",
 		}},
-		"compare times with View.Since": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
-		"ask View.Role or View.Clients, and add a column to the table in internal/switchover/sites if need be": {
+		"compare times with View.SyncedSince": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
+		"ask View.Role or View.ClientLocation, and add a column to the table in internal/switchover/sites if need be": {
 			`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{
 				"internal/status/monitor", "internal/zeroloss/enforcer",
 				"internal/ledger", "internal/waves/wavenote", "internal/switchover", "mirror",
 			},
 		},
-		"ask the attempt's otherSide, which attempt.New has chosen for the installation's shape": {`\.Paired\(\)`, []string{
+		"ask the attempt's otherCluster, which attempt.New has chosen for the installation's shape": {`\.TwoWay\(\)`, []string{
 			"cmd/internal/app", "cmd/internal/cli", "cmd/internal/verbs/check",
 			"cmd/internal/clients/parity", "cmd/internal/verbs/peer", "internal/config",
 		}},

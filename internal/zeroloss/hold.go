@@ -219,7 +219,11 @@ const (
 
 // ReleasePolicy decides for a front which responses may be sent to clients now, and which must be held until the other cluster has their
 // records. Its methods don't block, and are safe for concurrent use.
-type ReleasePolicy interface {
+type ReleasePolicy = Gate
+
+// Gate is the policy for which responses a front may send under zero_loss, and not a check before a switch. Code calls it [ReleasePolicy].
+// The type keeps this name because a released signature of package proxy has it.
+type Gate interface {
 	// Active reports whether any response may have to wait.
 	Active() bool
 	// Position returns how far the front has read the zero-loss journal. The caller stores it in [Need].Since.

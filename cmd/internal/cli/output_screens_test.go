@@ -112,7 +112,7 @@ func aGoodDay(t *world.World, s *site, n int) {
 		"groups sync --all":            fmt.Sprint(n, " groups are in step"),
 		"verify":                       "Both sides are equal",
 		"acls --mirror dc1":            "The destination has the ACLs",
-		"diverged":                     "hides no diverged",
+		"diverged":                     "Lockstep hides no diverged",
 		"recover --all":                "Recovered",
 	} {
 		s.shows(line, 0, linesIfWell, result)

@@ -70,7 +70,11 @@ const (
 
 // MemberTable is a proxy's in-memory table of the group members whose requests one cluster has accepted. It supplies the details that a
 // switch needs to create seats, and that DescribeGroups omits. The zero value is an empty table. It is safe for concurrent use.
-type MemberTable struct {
+type MemberTable = Roll
+
+// Roll is a proxy's table of the group members whose requests a cluster has accepted. Code calls it [MemberTable].
+// The type keeps this name because a released signature of package proxy has it.
+type Roll struct {
 	mu         sync.Mutex
 	members    map[memberKey]*memberEntry
 	bytes      int   // the sum of the members' sizes, at most maxTableBytes

@@ -39,7 +39,7 @@ func (o singleLedger) sourceTxnStore(a *attempt) (txnnote.Store, epoch.Side) {
 	return o.s.TxnNotes(a.m.Mirror), a.st.Side
 }
 
-func (o singleLedger) arm(_ context.Context, a *attempt, p *switchPlan) error { //nolint:unparam // it implements otherSide for both kinds
+func (o singleLedger) arm(_ context.Context, a *attempt, p *switchPlan) error { //nolint:unparam // it implements otherCluster for both kinds
 	a.st.Switch = p.st.Next()
 	a.st.Peer = a.other != (readOnlySource{o})
 	if a.req.Lost {

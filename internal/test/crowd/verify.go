@@ -166,8 +166,6 @@ func (h *history) verifyOffsets(v Result, log []record) (acknowledged int) {
 				v.add(Lost, "%v", a.record)
 			} else if a.offset >= 0 && !there[a.record] {
 				// the response to a duplicate may have no offset
-				// +judgeOrder/stream stream identifies the records that one producer has written to one partition, whose order Kafka must
-				// keep.
 				v.add(Misplaced, "%v was acknowledged", a.record)
 			}
 		}

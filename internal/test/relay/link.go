@@ -50,7 +50,6 @@ func (l *Link) Carry(client, server net.Conn) {
 
 // forward copies bytes in one direction. It delays each chunk separately, so that the delay doesn't limit the throughput. The end of the
 // stream is delayed like a chunk.
-// +Link.pass/piece piece is a chunk of bytes in transit on a simulated network link, with the time at which it is to be delivered.
 func (l *Link) forward(to, from net.Conn) {
 	type piece struct {
 		bytes []byte

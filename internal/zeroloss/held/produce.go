@@ -87,7 +87,7 @@ func Refuse(g zeroloss.ReleasePolicy, version int16, body []byte) ([]byte, moved
 		for i, p := range t.Partitions {
 			at := place{partkey.Of(t.Topic, p.Partition), t.TopicID}
 			stalled := g.Lag(&zeroloss.Need{Key: at.Key, ID: at.id}) >= timing.RefuseWritesLag
-			// A partition is stalled if its copy has made no progress for RefuseWritesLag. It then accepts only the retry of a batch that
+			// A partition is stalled if its copy has made no progress for timing.RefuseWritesLag. It then accepts only the retry of a batch that
 			// the broker has already appended. If the request contains a refused partition a second time, those records are removed too,
 			// because the client gets an error for the partition.
 			if refused[at] || (stalled && !alreadyAppended(g, hashOf(version, t.Topic, t.TopicID), p)) {

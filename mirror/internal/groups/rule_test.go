@@ -11,36 +11,36 @@ import (
 
 // ruleTable is the life of an offset. The first row that matches a situation counts, and * matches anything.
 const ruleTable = `
-partition  source               here                  claim      members  order   | action   state
-*          garbled              *                     *          *        *       | leave    garbled_offset
-*          early                *                     *          *        *       | leave    epoch_unknown
+partition  source       here                                   claim                       members  order        |  action  state
+*          garbled      *                                      *                           *        *            |  leave   garbled_offset
+*          early        *                                      *                           *        *            |  leave   epoch_unknown
 
-mirrored   gone                 behind,level,aboveEnd,ahead,onCut  sources  no  * | remove   no_offset
-mirrored   untold,gone          onCut                 *          yes      *       | cutDown  active_here
-mirrored   untold,gone          onCut                 *          no       *       | cutDown  synced
-*          untold,gone          *                     *          *        *       | leave    no_offset
+mirrored   gone         behind,level,aboveEnd,ahead,truncated  sources                     no       *            |  remove  no_offset
+mirrored   untold,gone  truncated                              *                           yes      *            |  lower   active_here
+mirrored   untold,gone  truncated                              *                           no       *            |  lower   synced
+*          untold,gone  *                                      *                           *        *            |  leave   no_offset
 
-*          *                    level                 *          *        *       | leave    synced
-mirrored   *                    aboveEnd              *          *        *       | leave    end_behind
-mirrored   *                    ahead   unclaimed,clients,skipping  *  none,force | leave    moved_here
-mirrored   *                    *                     *          yes      *       | follow   active_here
-mirrored   *                    *                     *          no       *       | follow   synced
+*          *            level                                  *                           *        *            |  leave   synced
+mirrored   *            aboveEnd                               *                           *        *            |  leave   end_behind
+mirrored   *            ahead                                  unclaimed,clients,skipping  *        none,force   |  leave   moved_here
+mirrored   *            *                                      *                           yes      *            |  follow  active_here
+mirrored   *            *                                      *                           no       *            |  follow  synced
 
-stopped    *                    aboveEnd,ahead,onCut  skipping   *     none,force | leave    moved_here
-stopped    *                    aboveEnd,ahead,onCut  skipping   yes      *       | follow   active_here
-stopped    *                    aboveEnd,ahead,onCut  skipping   no       *       | follow   synced
-stopped    unchanged            *                     *          *        *       | leave    synced
-stopped    committed            aboveEnd,ahead,onCut  unclaimed,clients  *  *     | leave    moved_here
-stopped    committed            missing,behind        clients    *    none,rewind | leave    moved_here
-stopped    committed            *                     *          yes      *       | follow   active_here
-stopped    committed            *                     *          no       *       | follow   synced
+stopped    *            aboveEnd,ahead,truncated               skipping                    *        none,force   |  leave   moved_here
+stopped    *            aboveEnd,ahead,truncated               skipping                    yes      *            |  follow  active_here
+stopped    *            aboveEnd,ahead,truncated               skipping                    no       *            |  follow  synced
+stopped    unchanged    *                                      *                           *        *            |  leave   synced
+stopped    committed    aboveEnd,ahead,truncated               unclaimed,clients           *        *            |  leave   moved_here
+stopped    committed    missing,behind                         clients                     *        none,rewind  |  leave   moved_here
+stopped    committed    *                                      *                           yes      *            |  follow  active_here
+stopped    committed    *                                      *                           no       *            |  follow  synced
 `
 
 func TestRuleInEveryCell(t *testing.T) {
 	axes := [][]string{
 		{"mirrored", "stopped"},
 		{"untold", "gone", "garbled", "early", "committed", "unchanged"},
-		{"missing", "behind", "level", "aboveEnd", "ahead", "onCut"},
+		{"missing", "behind", "level", "aboveEnd", "ahead", "truncated"},
 		{"unclaimed", "sources", "clients", "skipping"},
 		{"no", "yes"},
 		{"none", "force", "rewind", "both"},
@@ -77,7 +77,7 @@ func TestRuleInEveryCell(t *testing.T) {
 		s := ruleInput{sourceCase(at[1]), destinationCase(at[2]), Origin(at[3]), at[4] == 1, at[0] == 1, Overrides{at[5]&1 != 0, at[5]&2 != 0}}
 		do, why := rule(s)
 		require.Equal(t, strings.Join(rows[row][7:], " "),
-			fmt.Sprint([]string{"leave", "follow", "cutDown", "remove"}[do], " ", why), words)
+			fmt.Sprint([]string{"leave", "follow", "lower", "remove"}[do], " ", why), words)
 
 		if !s.failedOver && s.src == srcCommitted && s.dst == dstAhead && do == keepOffset {
 			require.Equal(t, ClientCommitted, why, "%v: a skip is never silent", words)

@@ -36,7 +36,6 @@ func (f regression) String() string {
 }
 
 // regressionList collects the cases in which a client saw an offset decrease, for the final audit. It is safe for concurrent use.
-// +crowd.watch/key key identifies one kind of offset in one partition, to look up the last value that the monitor received.
 type regressionList struct {
 	mu  sync.Mutex
 	all []regression
