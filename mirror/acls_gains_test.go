@@ -123,7 +123,8 @@ type move struct {
 
 func (m move) String() string {
 	return fmt.Sprintf("\nusers %v, but %v\nsource %v %v\ndestination %v %v\ncopies %v\nselects %v, but %v", m.users.real, m.options.Users,
-		m.SourceBrokers.AllowIfNoACL, m.Source, m.DestinationBrokers.AllowIfNoACL, m.Destination, m.Copies, m.options.Include, m.options.Exclude)
+		m.SourceBrokers.AllowIfNoACL, m.Source, m.DestinationBrokers.AllowIfNoACL,
+		m.Destination, m.Copies, m.options.Include, m.options.Exclude)
 }
 
 func drawMove(t *rapid.T, files []drawnUsers) move {

@@ -68,7 +68,13 @@ func startBare(t testing.TB, parts int32) *bare {
 	}
 	for p := range parts {
 		rec := &ledger.PartitionState{Mirror: "m", Topic: "t", Partition: p, State: epoch.StateLogAlignment, StateEpoch: 1, Lineage: "l"}
-		store.parts[partkey.Of("t", p)] = &ledger.Partition{Topic: "t", Partition: p, Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
+		store.parts[partkey.Of("t", p)] = &ledger.Partition{
+			Topic:     "t",
+			Partition: p,
+			Live:      &ledger.LocalState{},
+			Record:    rec,
+			Log:       &rec.Log,
+		}
 	}
 	x.Engine = NewEngine(EngineOptions{
 		Mirror: "m", Source: dialer(t), Dest: dialer(t), Store: store,

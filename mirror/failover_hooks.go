@@ -63,7 +63,11 @@ func (h failoverHooks) CompareRetention(ctx context.Context) { h.s.refreshRetent
 
 func (h failoverHooks) Checkpoint(ctx context.Context) { h.s.m.saveAllCheckpoints(ctx, h.s) }
 
-func (h failoverHooks) CompleteGroups(ctx context.Context, parts []failover.Partition, idle map[string]bool) (*groups.SwitchSyncResult, error) {
+func (h failoverHooks) CompleteGroups(
+	ctx context.Context,
+	parts []failover.Partition,
+	idle map[string]bool,
+) (*groups.SwitchSyncResult, error) {
 	if h.s.groups == nil {
 		return nil, nil
 	}

@@ -19,10 +19,18 @@ func (m *Manager) setUpGroupSync(s *runningMirror) {
 		return
 	}
 	o := groups.Options{
-		Mirror: s.o.Name, Interval: s.o.Groups.Interval, Clients: s.groupIO,
-		Match:  func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
-		Logger: s.log, Metrics: m.groups, SourceID: s.sourceID, Translator: s.engine,
-		Include: topicrules.Includes(s.o.Groups.Filter.rules()), Progress: s.copyProgress, Notes: m.opts.View, PutNotes: m.opts.Writer.PutNotes,
+		Mirror:     s.o.Name,
+		Interval:   s.o.Groups.Interval,
+		Clients:    s.groupIO,
+		Match:      func(name string) bool { return name != Group && s.o.Groups.Filter.Match(name) },
+		Logger:     s.log,
+		Metrics:    m.groups,
+		SourceID:   s.sourceID,
+		Translator: s.engine,
+		Include:    topicrules.Includes(s.o.Groups.Filter.rules()),
+		Progress:   s.copyProgress,
+		Notes:      m.opts.View,
+		PutNotes:   m.opts.Writer.PutNotes,
 	}
 	o.Fenced = s.switchFenced
 	o.SourceLost = s.sourceLost
@@ -98,7 +106,10 @@ func (s *runningMirror) failedBack(ctx context.Context) (func(partkey.Key) bool,
 
 // mirroredBackIf returns a function that reports whether the source mirrors a partition from this cluster, and whether pick also returns
 // true for it. The argument of pick says which cluster the partition's clients use, according to the source's ledger.
-func (s *runningMirror) mirroredBackIf(ctx context.Context, pick func(location ledger.ClientLocation) bool) (func(partkey.Key) bool, error) {
+func (s *runningMirror) mirroredBackIf(
+	ctx context.Context,
+	pick func(location ledger.ClientLocation) bool,
+) (func(partkey.Key) bool, error) {
 	since := time.Now()
 	v, bare, err := s.sourceView(ctx, since)
 	if err == nil && v != nil {

@@ -99,7 +99,8 @@ func (t topicCleaner) suspend(ctx context.Context, topic string, timeout time.Du
 		return errors.Join(err, ctx.Err())
 	case len(lacking) == len(brokers):
 		// The refusals are included as text instead of being wrapped, because a missing right must not make a failover fail.
-		return fmt.Errorf("%w for topic %s: %s", engine.ErrCannotSuspendCleaner, topic, strings.ReplaceAll(errors.Join(refusals...).Error(), "\n", "; "))
+		return fmt.Errorf("%w for topic %s: %s", engine.ErrCannotSuspendCleaner,
+			topic, strings.ReplaceAll(errors.Join(refusals...).Error(), "\n", "; "))
 	case len(lacking) > 0:
 		return fmt.Errorf("broker %d has not yet applied the configs that switch off the cleaner for topic %s", lacking[0], topic)
 	case t.m.configsContested(topic):

@@ -157,7 +157,10 @@ func (p *metadataPoller) poll(ctx context.Context) error {
 
 // request fetches the metadata for all subscribers in one request. topicsOf returns the topics to request for a subscriber. each[i] holds
 // the topics of subscriber i.
-func (p *metadataPoller) request(ctx context.Context, topicsOf func(*metadataSubscriber) []string) (_ *engine.Cluster, each []map[string]bool, _ error) {
+func (p *metadataPoller) request(
+	ctx context.Context,
+	topicsOf func(*metadataSubscriber) []string,
+) (_ *engine.Cluster, each []map[string]bool, _ error) {
 	all := map[string]bool{}
 	for _, r := range p.subscribers {
 		own := map[string]bool{}

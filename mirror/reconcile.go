@@ -224,7 +224,12 @@ func (r *startLimiter) tryAdmit(now time.Time, stallTimeout time.Duration) bool 
 }
 
 // startPartitions starts a group of partitions whose states are stored in the same ledger partition.
-func (s *runningMirror) startPartitions(ctx context.Context, group map[partkey.Key]*topics.Topic, limiter *startLimiter, failed func(partkey.Key, error)) {
+func (s *runningMirror) startPartitions(
+	ctx context.Context,
+	group map[partkey.Key]*topics.Topic,
+	limiter *startLimiter,
+	failed func(partkey.Key, error),
+) {
 	start := func(k partkey.Key) {
 		stallTimeout := startStallTimeout
 		if e := s.m.opts.View.Partition(k.Topic, k.Partition); e != nil && e.Record != nil && e.Log.Open() == nil {

@@ -83,7 +83,12 @@ type topicLoss struct {
 }
 
 func (s *runningMirror) monitorRetention(ctx context.Context) error {
-	w := &retentionMonitor{s: s, wake: make(jobs.WakeChan, 1), copyStarts: map[partkey.Key]copyStart{}, losses: map[partkey.Key]retentionLoss{}}
+	w := &retentionMonitor{
+		s:          s,
+		wake:       make(jobs.WakeChan, 1),
+		copyStarts: map[partkey.Key]copyStart{},
+		losses:     map[partkey.Key]retentionLoss{},
+	}
 	w.sweeper.s = s
 	w.sourceStarts = map[partkey.Key]sourceStart{}
 	w.gauge = prometheus.NewGaugeVec(prometheus.GaugeOpts{

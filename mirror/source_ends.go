@@ -24,7 +24,11 @@ import (
 )
 
 // fetchHighWatermarks requests the high watermarks of some partitions from the source.
-func (s *runningMirror) fetchHighWatermarks(ctx context.Context, states []*ledger.PartitionState, wait failover.SourceTimeouts) *failover.SourceEnds {
+func (s *runningMirror) fetchHighWatermarks(
+	ctx context.Context,
+	states []*ledger.PartitionState,
+	wait failover.SourceTimeouts,
+) *failover.SourceEnds {
 	ctx, cancel := transit.WithTimeoutCause(ctx, wait.Total, fmt.Errorf("no answer within %v", wait.Total), s.client)
 	defer cancel()
 	topics := map[string]bool{}

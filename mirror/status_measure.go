@@ -212,7 +212,8 @@ func (m *Manager) GroupSums(mirror string) []judged.Group {
 func (s *runningMirror) findings() (out judged.Findings) {
 	for _, t := range s.topics.Failed() {
 		if t.State == TopicFailed && !ledger.IsDrillTopic(t.Topic) && deletenote.Orphan(s.m.opts.View, t.Topic) == nil {
-			out.Add("topic", t.Topic, t.Trouble(s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster != s.m.opts.View.ClientLocation(s.wholeMirror().o.Name).OnThisCluster))
+			out.Add("topic", t.Topic,
+				t.Trouble(s.m.opts.View.ClientLocation(s.o.Name).OnThisCluster != s.m.opts.View.ClientLocation(s.wholeMirror().o.Name).OnThisCluster))
 		}
 	}
 	for _, t := range s.m.warnings.sorted() {

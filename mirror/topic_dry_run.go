@@ -51,7 +51,8 @@ func TryTopics(
 		facts.Defaults = defaults
 		plan := facts.Plan()
 		if err := try(src.Name, plan.Without(facts.Implied()...)); brokerprobe.Refused(err) {
-			refused[src.Name] = cmp.Or(try(src.Name, plan.Without(facts.Optional()...)), fmt.Errorf("%w: %w", brokerprobe.ErrDispensable, err))
+			refused[src.Name] = cmp.Or(try(src.Name, plan.Without(facts.Optional()...)),
+				fmt.Errorf("%w: %w", brokerprobe.ErrDispensable, err))
 		}
 	}
 	return refused

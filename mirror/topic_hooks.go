@@ -37,9 +37,15 @@ func (h instanceHooks) DropSpool(ctx context.Context, topic string) {
 
 func (m *Manager) newSyncer(s *runningMirror) *topics.Syncer {
 	o := topics.Options{
-		Name: s.o.Name, Client: s.client, Filter: s.filter.Within(m.opts.View, s.o.Waves, s.o.Name).rules(), IsSiblingWave: s.sameWholeMirror, Replicas: -1,
-		Rules:   topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag, Fills: s.o.SameOffsets != nil},
-		Refresh: s.o.Refresh, RetryMin: s.o.RetryMin, DeleteAfter: s.o.DeleteAfter,
+		Name:          s.o.Name,
+		Client:        s.client,
+		Filter:        s.filter.Within(m.opts.View, s.o.Waves, s.o.Name).rules(),
+		IsSiblingWave: s.sameWholeMirror,
+		Replicas:      -1,
+		Rules:         topicrules.Rules{Filter: s.o.Configs.rules(), MinLag: s.o.MinCompactionLag, Fills: s.o.SameOffsets != nil},
+		Refresh:       s.o.Refresh,
+		RetryMin:      s.o.RetryMin,
+		DeleteAfter:   s.o.DeleteAfter,
 	}
 	if s.o.ReplicationFactor > 0 {
 		o.Replicas = int16(s.o.ReplicationFactor)

@@ -345,7 +345,10 @@ func TestAnOrderDoesNotWaitForATopicThatIsGone(t *testing.T) {
 					At:           time.Now().UTC(),
 				})))
 				var a ledger.FailoverTopics
-				r.until("the order has found the topic", func() bool { _, a = r.view.FailoverOrder("o", time.Now()); return a.New["t"] == 5 })
+				r.until("the order has found the topic", func() bool {
+					_, a = r.view.FailoverOrder("o", time.Now())
+					return a.New["t"] == 5
+				})
 				r.remove(r.there)
 				if partitionsAfterwards > 0 {
 					r.create(r.there, partitionsAfterwards)

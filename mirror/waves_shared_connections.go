@@ -52,8 +52,13 @@ func (m *Manager) sharedSourceFor(o MirrorOptions) (*sharedSource, error) {
 		return nil, fmt.Errorf("client for the source: %w", err)
 	}
 	c := &sharedSource{
-		client: client, clients: conns.NewClients(client, o.Source.Client), slowClient: client, endpoint: endpointCache{probeToken: make(chan struct{}, 1)},
-		poller: newMetadataPoller(client, func(err error) { m.log.Warn("source metadata not refreshed", "mirror", o.Name, "err", err) }),
+		client:     client,
+		clients:    conns.NewClients(client, o.Source.Client),
+		slowClient: client,
+		endpoint:   endpointCache{probeToken: make(chan struct{}, 1)},
+		poller: newMetadataPoller(client, func(err error) {
+			m.log.Warn("source metadata not refreshed", "mirror", o.Name, "err", err)
+		}),
 	}
 	m.sharedSources = append(m.sharedSources, c)
 	hasWaves := len(o.Waves.Waves()) > 0

@@ -21,7 +21,10 @@ var (
 		array(idField, array(fixed(4+2+8+8+8), array(fixed(8+8), tagsField), fixed(4), bytesField, tagsField), tagsField))
 	committedTopics      = array(idField, array(fixed(4+8+4), bytesField, tagsField), tagsField)
 	commitResponseIDs    = sequence(fixed(4), array(idField, array(fixed(4+2), tagsField), tagsField))
-	heartbeatResponseIDs = sequence(fixed(4+2), bytesField, bytesField, fixed(4+4), skimField{kind: skimOptional, elem: sequence(idPartitions)})
+	heartbeatResponseIDs = sequence(fixed(4+2), bytesField, bytesField, fixed(4+4), skimField{
+		kind: skimOptional,
+		elem: sequence(idPartitions),
+	})
 
 	// idShapes lists the layouts for each API key, newest version first. ShareFetch and ShareAcknowledge are missing because their handlers
 	// keep the ids in a session. CreateTopics is missing because it never creates a mirrored topic.
@@ -36,20 +39,33 @@ var (
 		},
 		KeyMetadata: {{10, sequence(array(idField, bytesField, tagsField)), sequence(
 			fixed(4), array(fixed(4), bytesField, fixed(4), bytesField, tagsField), bytesField, fixed(4), // throttle, brokers, cluster, controller
-			array(fixed(2), bytesField, idField, fixed(1), array(fixed(2+4+4+4), intsField, intsField, intsField, tagsField), fixed(4), tagsField),
+			array(fixed(2), bytesField, idField, fixed(1),
+				array(fixed(2+4+4+4), intsField, intsField, intsField, tagsField), fixed(4), tagsField),
 		)}},
 		KeyOffsetCommit: {{10, sequence(bytesField, fixed(4), bytesField, bytesField, committedTopics), commitResponseIDs}},
 		KeyOffsetFetch: {{
 			10, sequence(array(bytesField, bytesField, fixed(4), idPartitions, tagsField)),
-			sequence(fixed(4), array(bytesField, array(idField, array(fixed(4+8+4), bytesField, fixed(2), tagsField), tagsField), fixed(2), tagsField)),
+			sequence(fixed(4), array(bytesField,
+				array(idField, array(fixed(4+8+4), bytesField, fixed(2), tagsField), tagsField), fixed(2), tagsField)),
 		}},
 		KeyDeleteTopics: {
-			{6, sequence(array(bytesField, idField, tagsField)), sequence(fixed(4), array(bytesField, idField, fixed(2), bytesField, tagsField))},
+			{
+				6, sequence(array(bytesField, idField, tagsField)),
+				sequence(fixed(4), array(bytesField, idField, fixed(2), bytesField, tagsField)),
+			},
 		},
-		KeyTxnOffsetCommit: {{6, sequence(bytesField, bytesField, fixed(8+2+4), bytesField, bytesField, committedTopics), commitResponseIDs}},
+		KeyTxnOffsetCommit: {
+			{6, sequence(bytesField, bytesField, fixed(8+2+4), bytesField, bytesField, committedTopics), commitResponseIDs},
+		},
 		KeyConsumerGroupHeartbeat: {
-			{1, sequence(bytesField, bytesField, fixed(4), bytesField, bytesField, fixed(4), array(bytesField), bytesField, bytesField, idPartitions), heartbeatResponseIDs},
-			{0, sequence(bytesField, bytesField, fixed(4), bytesField, bytesField, fixed(4), array(bytesField), bytesField, idPartitions), heartbeatResponseIDs},
+			{
+				1, sequence(bytesField, bytesField, fixed(4), bytesField, bytesField, fixed(4),
+					array(bytesField), bytesField, bytesField, idPartitions), heartbeatResponseIDs,
+			},
+			{
+				0, sequence(bytesField, bytesField, fixed(4), bytesField, bytesField, fixed(4),
+					array(bytesField), bytesField, idPartitions), heartbeatResponseIDs,
+			},
 		},
 		KeyConsumerGroupDescribe: {{1, nil, describedConsumers(1)}, {0, nil, describedConsumers(0)}},
 		KeyDescribeTopicPartitions: {{0, nil, sequence(fixed(4), array(
@@ -58,7 +74,10 @@ var (
 		))}},
 		KeyShareGroupHeartbeat: {{0, nil, heartbeatResponseIDs}},
 		KeyShareGroupDescribe: {
-			{0, nil, describedGroups(bytesField, bytesField, fixed(4), bytesField, bytesField, array(bytesField), namedPartitions, tagsField, tagsField)},
+			{
+				0, nil, describedGroups(bytesField, bytesField, fixed(4), bytesField,
+					bytesField, array(bytesField), namedPartitions, tagsField, tagsField),
+			},
 		},
 		KeyDescribeShareOffsets: {{1, nil, describedShareOffsets(8)}, {0, nil, describedShareOffsets(0)}},
 		KeyAlterShareOffsets: {
@@ -69,7 +88,8 @@ var (
 )
 
 func describedGroups(member ...skimField) []skimField {
-	return sequence(fixed(4), array(fixed(2), bytesField, bytesField, bytesField, fixed(4+4), bytesField, array(member...), fixed(4), tagsField))
+	return sequence(fixed(4),
+		array(fixed(2), bytesField, bytesField, bytesField, fixed(4+4), bytesField, array(member...), fixed(4), tagsField))
 }
 
 func describedConsumers(typeBytes uint64) []skimField {
@@ -79,7 +99,8 @@ func describedConsumers(typeBytes uint64) []skimField {
 
 func describedShareOffsets(lagBytes uint64) []skimField {
 	return sequence(fixed(4),
-		array(bytesField, array(bytesField, idField, array(fixed(4+8+4+lagBytes+2), bytesField, tagsField), tagsField), fixed(2), bytesField, tagsField))
+		array(bytesField, array(bytesField, idField, array(fixed(4+8+4+lagBytes+2), bytesField, tagsField), tagsField),
+			fixed(2), bytesField, tagsField))
 }
 
 func idShapeOf(key, version int16) idShape {

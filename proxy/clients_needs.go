@@ -164,7 +164,13 @@ func (h *needsSampler) sampleRequest(head *requestHead, start []byte) {
 	if head.kind == reqToken {
 		h.ObserveToken(frame)
 	} else {
-		h.BeginRequest(sampler.Request{Key: head.key, Version: head.version, Corr: head.corr, Size: head.size, NoResponse: head.noResponse}, frame)
+		h.BeginRequest(sampler.Request{
+			Key:        head.key,
+			Version:    head.version,
+			Corr:       head.corr,
+			Size:       head.size,
+			NoResponse: head.noResponse,
+		}, frame)
 	}
 
 	// To test whether the client could log in after a switch, the proxy may send the client's SASL messages to the other cluster instead of

@@ -135,7 +135,10 @@ func (f *Front) SetSource(s Source) error {
 // reroute moves the clients that are on the source to c, which reaches the source with new settings. The caller holds f.mu.
 func (f *Front) reroute(c *cluster) {
 	if g := f.routing.Load(); g.route != nil && g.route.side == epoch.SideSource {
-		f.setRouting(&routing{route: &route{cluster: c, handler: g.route.handler, epochRaise: g.route.epochRaise, plain: g.route.plain}, level: g.level})
+		f.setRouting(&routing{
+			route: &route{cluster: c, handler: g.route.handler, epochRaise: g.route.epochRaise, plain: g.route.plain},
+			level: g.level,
+		})
 	}
 }
 

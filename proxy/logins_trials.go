@@ -73,8 +73,8 @@ func (h *needsSampler) WantsToken() bool {
 	return h.triesTokens() && h.s.p.trials.Due(h.trialKey(h.LoginNeed())) && h.secretStaysSafe()
 }
 
-// OnLogin implements [sampler.Listener]. It is called when the broker has accepted the client. token is the client's SASL message if that is
-// to be repeated at the other cluster, and otherwise nil.
+// OnLogin implements [sampler.Listener]. It is called when the broker has accepted the client. token is the client's SASL message if that
+// is to be repeated at the other cluster, and otherwise nil.
 func (h *needsSampler) OnLogin(token []byte) {
 	h.tryWithoutSecret()
 	trials := h.s.p.trials

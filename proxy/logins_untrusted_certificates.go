@@ -56,7 +56,8 @@ func (s *session) recheckCertificates() {
 		return
 	}
 	if s.certs.brokerSubjects != "" && s.upstream != nil && s.certs.brokerSubjects != s.presentedSubjects(s.route.cluster) {
-		s.drainUntrusted(fmt.Errorf("the brokers know this connection as %q, which is no longer the subject of broker_certificate", s.certs.brokerSubjects))
+		s.drainUntrusted(fmt.Errorf("the brokers know this connection as %q, which is no longer the subject of broker_certificate",
+			s.certs.brokerSubjects))
 		return
 	}
 	s.verifyAgain()

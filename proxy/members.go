@@ -68,7 +68,9 @@ func (s *session) needsMember(h requestHead) bool {
 func (s *session) translateMember(x *exchange) {
 	r, body := s.route, x.frame[x.hdr.HeaderLen:]
 	if s.heartbeatOverdue() {
-		x.responseEdit = x.responseEdit.Then(func([]byte) ([]byte, error) { return switched.NotCoordinatorResponse(x.hdr.Key, x.hdr.Version), nil })
+		x.responseEdit = x.responseEdit.Then(func([]byte) ([]byte, error) {
+			return switched.NotCoordinatorResponse(x.hdr.Key, x.hdr.Version), nil
+		})
 	}
 	s.frontState.heartbeatSince = time.Time{}
 	if x.hdr.Key == protocol.KeyStreamsGroupHeartbeat {
@@ -84,7 +86,8 @@ func (s *session) translateMember(x *exchange) {
 	}
 	if q.NeedsResponse() {
 		x.responseEdit = x.responseEdit.Then(func(response []byte) ([]byte, error) {
-			response, member := q.TranslateResponse(response, s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
+			response, member := q.TranslateResponse(response,
+				s.movesMembers() && (s.front.routing.Load().level != levelOpen || s.outdated(r)))
 			if member != nil {
 				r.members.Note(*member, time.Now())
 				s.frontState.evicted.MarkAccepted(member)

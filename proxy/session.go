@@ -505,14 +505,15 @@ func (s *session) OnBroken(c eventloop.Conn, err error) {
 // JoinGroup, is not a stall, because the client has its own time limit for that.
 func (s *session) scheduleCheck() {
 	lim := s.p.limits()
-	s.cancelCheck = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.untilAgeCheck(lim), waves.Renewal), func() {
-		s.checkTimeouts()
-		if !s.closed {
-			s.renewFacts()
-			s.frontState.sampler.tryWithoutSecret()
-			s.scheduleCheck()
-		}
-	})
+	s.cancelCheck = s.l.AfterFunc(min(lim.HandshakeTimeout, lim.IdleTimeout, lim.StalledFrameTimeout, s.untilAgeCheck(lim), waves.Renewal),
+		func() {
+			s.checkTimeouts()
+			if !s.closed {
+				s.renewFacts()
+				s.frontState.sampler.tryWithoutSecret()
+				s.scheduleCheck()
+			}
+		})
 }
 
 // checkTimeouts closes the session if it has stalled or is too old. It also rechecks the session's user and certificates.

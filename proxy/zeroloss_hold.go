@@ -119,7 +119,13 @@ func (s *session) respond(h requestHead, q held.Request, pieces [][]byte) {
 	if !own {
 		body = slices.Clone(body)
 	}
-	s.held.list = append(s.held.list, &heldResponse{Response: a, request: h, arrivedAt: time.Now(), head: slices.Clone(pieces[0]), body: body})
+	s.held.list = append(s.held.list, &heldResponse{
+		Response:  a,
+		request:   h,
+		arrivedAt: time.Now(),
+		head:      slices.Clone(pieces[0]),
+		body:      body,
+	})
 	s.countHeld(len(pieces[0]) + len(body))
 	s.l.holding[s] = struct{}{}
 	s.scheduleRelease()

@@ -47,7 +47,9 @@ func TestADeletedTopicIsToldOnceWhicheverOwnerHasAnswered(t *testing.T) {
 				}
 			}
 			for p := range int32(2) {
-				s.partition("a", p, epoch.StatePaused, func(r *ledger.PartitionState) { r.Desired, r.TopicID = epoch.StatePaused, ledger.ID{1} })
+				s.partition("a", p, epoch.StatePaused, func(r *ledger.PartitionState) {
+					r.Desired, r.TopicID = epoch.StatePaused, ledger.ID{1}
+				})
 			}
 			f := deletenote.CopyOf(s.view, "a").NewDeletion(deletenote.Orphaned)
 			f.Cause = cause

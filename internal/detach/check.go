@@ -367,7 +367,8 @@ func (s *Session) checkRewrite(r *Report, groups []group) {
 	}
 	if !s.o.DiscardHidden && slices.ContainsFunc(r.Differences, func(d Difference) bool { return d.Kind == Diverged }) {
 		r.addObstacle("a rewrite deletes the records of the kind %q, of which there is no copy: save them with %s, "+
-			"or at the brokers if they were written there, and add --discard-hidden", Diverged, problem.Run("diverged export --topic", r.Topic))
+			"or at the brokers if they were written there, and add --discard-hidden",
+			Diverged, problem.Run("diverged export --topic", r.Topic))
 	}
 }
 

@@ -28,7 +28,12 @@ type clientPause struct {
 
 // withClientsPaused calls work while the topics' clients wait. Before work is called, every offset commit through a proxy has received its
 // response. If writes is set, the same is true for every Produce request.
-func (s *Session) withClientsPaused(ctx context.Context, reports []*Report, writes bool, work func(context.Context, *clientPause) error) error {
+func (s *Session) withClientsPaused(
+	ctx context.Context,
+	reports []*Report,
+	writes bool,
+	work func(context.Context, *clientPause) error,
+) error {
 	pause := &clientPause{s: s, reports: reports}
 	// If an instance has died, wait for its lease to expire now, before any client has to wait.
 	if err := pause.takeOver(ctx); err != nil {

@@ -232,7 +232,8 @@ func (a *ACL) String() string {
 	if a.Pattern == "PREFIXED" {
 		name = problem.Quoted(a.Name) + "…"
 	}
-	return fmt.Sprintf("%s %s %s %s %s from %s", quoteIfUnusual(a.Principal), a.Permission, a.Operation, a.Resource, name, quoteIfUnusual(a.Host))
+	return fmt.Sprintf("%s %s %s %s %s from %s",
+		quoteIfUnusual(a.Principal), a.Permission, a.Operation, a.Resource, name, quoteIfUnusual(a.Host))
 }
 
 // quoteIfUnusual quotes a name that contains quotes or unprintable characters. An ordinary name stays unquoted, because programs parse the

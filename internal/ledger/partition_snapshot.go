@@ -140,7 +140,8 @@ func (s *partitionSlot) setCheckpoint(c *Checkpoint, err error) {
 func (s *partitionSlot) setLost() {
 	if s.state != nil || s.stateErr != nil {
 		s.state = nil
-		s.stateErr = fmt.Errorf("ledger entry %q: gone, it had state epoch %d: %w", PartitionKey(s.topic, s.partition), s.highestStateEpoch, ErrLost)
+		s.stateErr = fmt.Errorf("ledger entry %q: gone, it had state epoch %d: %w",
+			PartitionKey(s.topic, s.partition), s.highestStateEpoch, ErrLost)
 	}
 }
 

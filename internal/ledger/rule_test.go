@@ -37,11 +37,14 @@ func TestEachJobHasItsFewPlaces(t *testing.T) {
 		pattern string
 		places  []string // files, or folders
 	}{
-		"wait with View.Sync or View.SyncedSince; FreshAt is only for what people are told, and for judging leases": {`\.FreshAt\b`, []string{
-			"cmd/internal/app/status.go", "internal/status/monitor/facts.go",
-			"internal/zeroloss/enforcer", "internal/ledger/restore/rename.go",
-			"internal/control/select.go", "mirror/status_uncopied_topics.go",
-		}},
+		"wait with View.Sync or View.SyncedSince; FreshAt is only for what people are told, and for judging leases": {
+			`\.FreshAt\b`,
+			[]string{
+				"cmd/internal/app/status.go", "internal/status/monitor/facts.go",
+				"internal/zeroloss/enforcer", "internal/ledger/restore/rename.go",
+				"internal/control/select.go", "mirror/status_uncopied_topics.go",
+			},
+		},
 		"compare times with View.SyncedSince": {`FreshAt\(\)\.(After|Before|Sub|Compare)`, nil},
 		"ask View.Role or View.ClientLocation, and add a column to the table in internal/switchover/sites if need be": {
 			`\b([vV]iew|v|theirs|o\.Source|o\.Destination)\.Switch\(`, []string{

@@ -18,7 +18,8 @@ func TestLostMarkIsPinned(t *testing.T) {
 	require.Equal(t, strings.TrimSpace(string(golden)), string(e.Value))
 	_, err = Decode([]byte(e.Key), e.Value)
 	require.Equal(t, &LostError{TopicID: ID{7}}, (&Partition{Err: err}).Lost())
-	require.ErrorContains(t, unmarshal(e.Value, KindPartitionState, &partitionStateJSON{}), "garbled", "earlier releases refuse the partition")
+	require.ErrorContains(t, unmarshal(e.Value, KindPartitionState, &partitionStateJSON{}),
+		"garbled", "earlier releases refuse the partition")
 }
 
 // A guarded view serves nothing until its guard agrees. When its topic is replaced it keeps what it has read, and its

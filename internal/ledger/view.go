@@ -373,7 +373,8 @@ func readEntry(ledgerPartition int32, key, value []byte, offset int64) (c decode
 		return decodedEntry{}, err
 	}
 	if want := k.LedgerPartition(); want != ledgerPartition {
-		return decodedEntry{}, fmt.Errorf("ledger entry %q: in partition %d, belongs in %d: not written by lockstep", k, ledgerPartition, want)
+		return decodedEntry{}, fmt.Errorf("ledger entry %q: in partition %d, belongs in %d: not written by lockstep",
+			k, ledgerPartition, want)
 	}
 	if k.Partition >= maxPartition {
 		return decodedEntry{}, fmt.Errorf("ledger entry %q: partition number above %d", k, maxPartition)
@@ -405,7 +406,12 @@ func (v *View) apply(changes []decodedEntry) {
 			if c.val == nil && c.err == nil {
 				continue
 			}
-			sl = &partitionSlot{topic: c.key.Topic, partition: c.key.Partition, ledgerPartition: c.key.LedgerPartition(), local: newLocalState()}
+			sl = &partitionSlot{
+				topic:           c.key.Topic,
+				partition:       c.key.Partition,
+				ledgerPartition: c.key.LedgerPartition(),
+				local:           newLocalState(),
+			}
 			added[name] = sl
 			newSlots = append(newSlots, sl)
 		}

@@ -358,7 +358,8 @@ func (r *reader) decode(ctx context.Context, broker int32, rp *kmsg.FetchRespons
 	case err != nil:
 		return nil, err
 	case rp.DivergingEpoch.EndOffset >= 0:
-		r.restartAfterLoss(rp.Partition, broker, off, 0, fmt.Sprintf("it ends epoch %d at %d", rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset))
+		r.restartAfterLoss(rp.Partition, broker, off, 0,
+			fmt.Sprintf("it ends epoch %d at %d", rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset))
 		return nil, nil
 	}
 	fp, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{

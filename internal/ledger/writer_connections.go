@@ -66,7 +66,12 @@ func (l *connPools) poolFor(host string, port int32) *brokerPool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.brokers[addr] == nil {
-		l.brokers[addr] = &brokerPool{pools: l, addr: addr, free: make(chan struct{}, maxConnsPerBroker), loginSlots: make(chan struct{}, maxConcurrentLogins)}
+		l.brokers[addr] = &brokerPool{
+			pools:      l,
+			addr:       addr,
+			free:       make(chan struct{}, maxConnsPerBroker),
+			loginSlots: make(chan struct{}, maxConcurrentLogins),
+		}
 	}
 	return l.brokers[addr]
 }

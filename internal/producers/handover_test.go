@@ -19,9 +19,14 @@ func TestHandoverW5(t *testing.T) {
 		want        Treatment
 		uncommitted bool
 	}{
-		"first move":                  {Handover{Remote: holder(7, 3, open, 20)}, false, Reinitialise, true},
-		"same id and epoch":           {Handover{Local: holder(7, 3, done, 10), Remote: holder(7, 3, open, 20)}, false, Reinitialise, true},
-		"wrote nothing there":         {Handover{Local: holder(1, 0, done, 10), Remote: holder(7, 3, "Empty", -1)}, false, Reinitialise, true},
+		"first move":        {Handover{Remote: holder(7, 3, open, 20)}, false, Reinitialise, true},
+		"same id and epoch": {Handover{Local: holder(7, 3, done, 10), Remote: holder(7, 3, open, 20)}, false, Reinitialise, true},
+		"wrote nothing there": {
+			Handover{Local: holder(1, 0, done, 10), Remote: holder(7, 3, "Empty", -1)},
+			false,
+			Reinitialise,
+			true,
+		},
 		"commit without answer":       {Handover{Remote: holder(7, 3, done, 20)}, false, Reinitialise, false},
 		"the same with KIP-890":       {Handover{Remote: holder(7, 4, done, 20)}, true, Reinitialise, false},
 		"next transaction of KIP-890": {Handover{Remote: holder(7, 3, done, 20)}, true, Reinitialise, true},

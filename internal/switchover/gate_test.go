@@ -36,7 +36,7 @@ func TestNoGateHidesAnUnknownInAWarning(t *testing.T) {
 			code, err := fs.ReadFile(files, path)
 			for _, call := range plainWarning.FindAllString(string(code), -1) {
 				if !strings.Contains(call, "Logger") && !strings.Contains(call, `"err"`) { // a line of the log is no gate
-					t.Errorf("%s/%s: use NotKnown in place of %s", dir, path, call)
+					t.Errorf("%s/%s: use NotKnown or notKnown in place of %s", dir, path, call)
 				}
 			}
 			return err

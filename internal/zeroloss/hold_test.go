@@ -93,7 +93,8 @@ func TestTheReportComparesWhatWasKept(t *testing.T) {
 	require.Equal(t, &Report{Whole: []string{"a"}, Conditional: true}, report(&KeptPartition{End: 100}))
 	require.Equal(t, []string{"a"}, report(&KeptPartition{End: 100, Open: []epoch.Txn{{First: 90}}}).Undecided)
 	require.Equal(t, []Loss{{"a", 0, 97, 99}}, report(&KeptPartition{End: 97}).Lost)
-	require.Equal(t, []Loss{{"a", 0, 92, 99}}, report(&KeptPartition{End: 97, Open: []epoch.Txn{{First: 92}}}).Lost, "its marker may be among those")
+	require.Equal(t, []Loss{{"a", 0, 92, 99}},
+		report(&KeptPartition{End: 97, Open: []epoch.Txn{{First: 92}}}).Lost, "its marker may be among those")
 	require.Equal(t, []Loss{{"a", 0, 80, 99}}, report(&KeptPartition{End: 100, Open: []epoch.Txn{{First: 80}}}).Lost)
 	require.Equal(t, &Report{Whole: []string{}, Unknown: []TopicProtection{{Name: "a", Cause: NotKept}}}, report(nil))
 }

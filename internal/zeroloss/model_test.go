@@ -158,7 +158,13 @@ func (m *model) giveWord(f *modelFront, final int64) {
 func (m *model) upkeep(f *modelFront) {
 	m.read(f)
 	f.LedgerSettings, f.Lift = m.promise, m.lift
-	u := UpkeepPlanner{FrontState: f.FrontState, AgreedSettings: &m.terms, ClientsOnSource: true, Registered: m.registered(), LastingLift: m.lasting}
+	u := UpkeepPlanner{
+		FrontState:      f.FrontState,
+		AgreedSettings:  &m.terms,
+		ClientsOnSource: true,
+		Registered:      m.registered(),
+		LastingLift:     m.lasting,
+	}
 	if m.without == "words" {
 		u.Registered = nil
 	}

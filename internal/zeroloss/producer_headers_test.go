@@ -15,7 +15,9 @@ func claimed(token uint64, history string) Entry {
 
 func wroteAt(token uint64, offset, producer int64) Entry {
 	set := producers.Set{producer: {Batches: []producers.Batch{{Offset: offset, Count: 1}}}}
-	return Entry{Progress: []Progress{{Topic: "t", Token: token, Headers: &Headers{"h", producers.HeaderUpdate{From: offset, Producers: set}}}}}
+	return Entry{
+		Progress: []Progress{{Topic: "t", Token: token, Headers: &Headers{"h", producers.HeaderUpdate{From: offset, Producers: set}}}},
+	}
 }
 
 func TestHeadersOutliveTheirOwnerButNoCut(t *testing.T) {

@@ -158,7 +158,9 @@ func (s *State) AllFrontsReported(o LedgerFacts, claim int64) bool {
 	for _, w := range s.Fronts {
 		ids = append(ids, w.KnownFronts...)
 	}
-	return len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool { return s.Fronts[id] == nil || s.Fronts[id].FailoverClaim != claim })
+	return len(ids) > 0 && !slices.ContainsFunc(ids, func(id string) bool {
+		return s.Fronts[id] == nil || s.Fronts[id].FailoverClaim != claim
+	})
 }
 
 // Report determines what the failover that claim identifies has lost. The journal must already contain an entry with Close set, so that

@@ -65,13 +65,18 @@ func TestWhatAWeakFrontHasAcknowledgedMustArriveAfterItsEnd(t *testing.T) {
 
 func TestTheReportNamesWhatTheJournalDoesNotKnow(t *testing.T) {
 	unknown := func(s *State, o LedgerFacts) []TopicProtection { return s.Report(o, 7, keptAll).Unknown }
-	require.Equal(t, []TopicProtection{{Name: "a", Cause: Behind}}, unknown(answered(HoldsAcks1Suffix), LedgerFacts{PartitionCounts: map[string]int32{"a": 2}}))
-	require.Equal(t, []TopicProtection{{Name: "b", Cause: NotBegun}}, unknown(answered(HoldsAcks1Suffix), LedgerFacts{PartitionCounts: map[string]int32{"a": 1, "b": 1}}))
-	require.Equal(t, []TopicProtection{{Name: "a", Cause: NotBegun}}, unknown(&State{}, LedgerFacts{PartitionCounts: map[string]int32{"a": 1}}))
+	require.Equal(t, []TopicProtection{{Name: "a", Cause: Behind}},
+		unknown(answered(HoldsAcks1Suffix), LedgerFacts{PartitionCounts: map[string]int32{"a": 2}}))
+	require.Equal(t, []TopicProtection{{Name: "b", Cause: NotBegun}}, unknown(answered(HoldsAcks1Suffix), LedgerFacts{
+		PartitionCounts: map[string]int32{"a": 1, "b": 1},
+	}))
+	require.Equal(t, []TopicProtection{{Name: "a", Cause: NotBegun}},
+		unknown(&State{}, LedgerFacts{PartitionCounts: map[string]int32{"a": 1}}))
 	require.Equal(t, []TopicProtection{{Name: "a", Cause: LiftUnreadable}}, unknown(marked(), LedgerFacts{LiftUnreadable: true}))
 	s := marked()
 	s.Apply(3, Entry{Takeover: &Takeover{Topic: "a", Partition: 2, Token: 1}}, Entry{
 		Progress: []Progress{{Topic: "a", Partition: 2, Token: 1, ComparedAt: 2}},
 	})
-	require.Equal(t, []TopicProtection{{Name: "a", Cause: Behind}}, unknown(s, LedgerFacts{PartitionCounts: map[string]int32{"a": 3}}), "partition 1")
+	require.Equal(t, []TopicProtection{{Name: "a", Cause: Behind}},
+		unknown(s, LedgerFacts{PartitionCounts: map[string]int32{"a": 3}}), "partition 1")
 }

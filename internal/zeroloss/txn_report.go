@@ -117,7 +117,13 @@ type TxnReport struct {
 // ReportTransactions adds the part about transactions to r, the result of [State.Report]. The failover must already have written its
 // [Seal]. ReportTransactions checks that the partitions and the groups' offsets really match the journal, instead of assuming it.
 // groupReached reports whether a group's committed offset on the destination is at least the given one.
-func (s *State) ReportTransactions(r *Report, o LedgerFacts, claim int64, kept func(partkey.Key) *KeptPartition, groupReached func(GroupOffset) bool) {
+func (s *State) ReportTransactions(
+	r *Report,
+	o LedgerFacts,
+	claim int64,
+	kept func(partkey.Key) *KeptPartition,
+	groupReached func(GroupOffset) bool,
+) {
 	t := &TxnReport{}
 	protection := s.Transactions(o)
 	fullyReported := s.AllFrontsReported(o, claim) && s.ForgotAt <= s.TxnsProtectedFrom

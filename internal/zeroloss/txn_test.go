@@ -18,7 +18,12 @@ func inFlight() (*txnModel, TxnStep) {
 		m.append(Entry{Progress: []Progress{{Topic: k.Topic, Partition: k.Partition, Token: 1, Safe: 5}}})
 	}
 	m.append(Entry{
-		Step: &TxnStep{ID: st.ID, Identity: st.Identity, Since: m.journal.At, Offsets: []GroupOffset{{Group: "g", Topic: "out", Offset: 3}}},
+		Step: &TxnStep{
+			ID:       st.ID,
+			Identity: st.Identity,
+			Since:    m.journal.At,
+			Offsets:  []GroupOffset{{Group: "g", Topic: "out", Offset: 3}},
+		},
 	})
 	m.append(Entry{Step: &TxnStep{ID: st.ID, Identity: st.Identity, Since: m.journal.At, Intent: true, Partitions: middle}})
 	st.Since, st.Outcome = m.journal.At, Committed

@@ -74,9 +74,18 @@ func (h *clusterPart) aclDiff(ctx context.Context, name string) (*control.ACLDif
 		return nil, err
 	}
 	return &control.ACLDiff{
-		Mirror: d.Mirror, Enabled: d.Enabled, DryRun: d.DryRun, Add: aclStrings(d.Create), Remove: aclStrings(d.Remove), HeldBack: aclStrings(d.Held),
-		SourceError: d.SourceError, InSync: d.InStep, NotUnderstood: d.NotUnderstood, NotCopied: aclStrings(d.Unnamed), Problems: d.Problems,
-		Gains: aclStrings(d.Gains),
+		Mirror:        d.Mirror,
+		Enabled:       d.Enabled,
+		DryRun:        d.DryRun,
+		Add:           aclStrings(d.Create),
+		Remove:        aclStrings(d.Remove),
+		HeldBack:      aclStrings(d.Held),
+		SourceError:   d.SourceError,
+		InSync:        d.InStep,
+		NotUnderstood: d.NotUnderstood,
+		NotCopied:     aclStrings(d.Unnamed),
+		Problems:      d.Problems,
+		Gains:         aclStrings(d.Gains),
 	}, nil
 }
 

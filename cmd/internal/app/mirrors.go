@@ -274,7 +274,9 @@ func mirrorOptions(c *config.Config, m *config.Mirror) (mirror.MirrorOptions, er
 			BumpStep:               m.BumpStep,
 			KeepBatches:            !m.MergeSmallBatches,
 			SpoolMaxBytes:          int64(m.SpoolMaxBytes),
-			Fronted:                slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == m.MirrorName() }),
+			Fronted: slices.ContainsFunc(c.Listeners, func(l config.Listener) bool {
+				return l.FrontMirror == m.MirrorName()
+			}),
 		},
 	}
 	if m.Acks == config.AcksLeader {

@@ -78,7 +78,9 @@ func (h *clusterPart) newMonitor(c *config.Config) {
 		Unknowns:       h.clients.Unknowns,
 		FirstSite:      h.cluster() == sites.First,
 		Direction:      func() sites.Direction { return h.waves.Direction() },
-		Swapped:        slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.Swaps(c.LoginClusters()[h.cluster().Side()]) }),
+		Swapped: slices.ContainsFunc(c.Listeners, func(l config.Listener) bool {
+			return l.Swaps(c.LoginClusters()[h.cluster().Side()])
+		}),
 	})
 	h.reg.MustRegister(m.Collector())
 	h.monitor = m

@@ -60,7 +60,12 @@ func addFailbackDetails(a *textOutput, r *control.Result) {
 			row[5] = num(c.From)
 			row[6] = num(c.End - c.From)
 			offsets = offsets + c.End - c.From
-			truncations = append(truncations, control.Truncation{Topic: o.Topic, Partition: o.Partition.Partition, From: c.From, Offsets: c.End - c.From})
+			truncations = append(truncations, control.Truncation{
+				Topic:     o.Topic,
+				Partition: o.Partition.Partition,
+				From:      c.From,
+				Offsets:   c.End - c.From,
+			})
 		default:
 			row[6] = "0"
 		}

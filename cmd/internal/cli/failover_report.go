@@ -262,7 +262,8 @@ func (s failoverSummary) describeLoss() string {
 		since = utc(s.asOf)
 	}
 	add(&sure, len(s.Writers) > 0, "what was written to %s on the source after %s", listSome(slices.Sorted(maps.Keys(s.Writers))), since)
-	add(&maybe, s.unreachable > 0, "what the source acknowledged after %s (%s)", utc(s.unreachableAsOf), plural.Of(s.unreachable, "partition"))
+	add(&maybe, s.unreachable > 0, "what the source acknowledged after %s (%s)",
+		utc(s.unreachableAsOf), plural.Of(s.unreachable, "partition"))
 	add(&maybe, s.timeUnknown > 0, "the newest records of %s, from a time that is not known", plural.Of(s.timeUnknown, "partition"))
 	add(&maybe, s.uncompared > 0, "records of %s that could not be compared with the source", plural.Of(s.uncompared, "partition"))
 	add(&maybe, s.partialTxns > 0, "parts of the last transactions in %s", plural.Of(s.partialTxns, "partition"))

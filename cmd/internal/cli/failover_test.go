@@ -26,11 +26,19 @@ func TestLeftBehind(t *testing.T) {
 		"Not here: 1 open transaction.": func(p *control.Partition) {
 			p.LastFailover.Open = []epoch.Txn{{}}
 		},
-		"This may be missing: what the source acknowledged after 2023-11-14T22:13:20Z": func(p *control.Partition) { p.LastFailover.Asked = false },
-		"This may be missing: parts of the last transactions in 1 partition.":          func(p *control.Partition) { p.LastFailover.Part = true },
-		"This may be missing: values of keys in 1 compacted partition.":                func(p *control.Partition) { p.MayLackValues = true },
-		"This may be missing: records of 1 partition that could not be compared":       func(p *control.Partition) { p.LastFailover.Why = "FAILED" },
-		"This may be missing: the newest records of 1 partition,":                      func(p *control.Partition) { p.LastFailover = nil },
+		"This may be missing: what the source acknowledged after 2023-11-14T22:13:20Z": func(p *control.Partition) {
+			p.LastFailover.Asked = false
+		},
+		"This may be missing: parts of the last transactions in 1 partition.": func(p *control.Partition) {
+			p.LastFailover.Part = true
+		},
+		"This may be missing: values of keys in 1 compacted partition.": func(p *control.Partition) {
+			p.MayLackValues = true
+		},
+		"This may be missing: records of 1 partition that could not be compared": func(p *control.Partition) {
+			p.LastFailover.Why = "FAILED"
+		},
+		"This may be missing: the newest records of 1 partition,": func(p *control.Partition) { p.LastFailover = nil },
 	} {
 		r := result(true, false)
 		o := &r.Partitions[0]
@@ -56,7 +64,10 @@ func TestFailoverShowsProgress(t *testing.T) {
 	behind := func(n int64) *control.Result {
 		r := result(false, false)
 		r.Partitions[0].Outcome, r.Partitions[0].CatchingUp = control.OutcomeWaiting, true
-		r.FailoverReport = &control.FailoverReport{Behind: n, Writers: map[string]ledger.WriteActivity{"orders": {Rate: 250.2, Producers: []int64{7}}}}
+		r.FailoverReport = &control.FailoverReport{
+			Behind:  n,
+			Writers: map[string]ledger.WriteActivity{"orders": {Rate: 250.2, Producers: []int64{7}}},
+		}
 		return r
 	}
 	url, got := answers(t, behind(3000), behind(12), result(true, false))
@@ -70,7 +81,11 @@ func TestFailoverShowsProgress(t *testing.T) {
 
 func TestWhatPeopleType(t *testing.T) {
 	for typed, verb := range map[string]control.Verb{
-		"failover": control.Failover, "stop": control.Failover, "promote": control.Failover, "failback": control.Failback, "start": control.Failback,
+		"failover": control.Failover,
+		"stop":     control.Failover,
+		"promote":  control.Failover,
+		"failback": control.Failback,
+		"start":    control.Failback,
 	} {
 		url, got := answers(t, result(true, false))
 		out, code := runCLI(t, typed, "--all", "--admin", url)

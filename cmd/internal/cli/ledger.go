@@ -112,7 +112,11 @@ func saveLedger(cmd *cobra.Command, x *restore.Export, path string) error {
 
 // ledgerEntries reads the ledger's entries from the brokers. If the brokers have lost the ledger, ledgerEntries fetches the entries that a
 // running instance still has in memory. The result remembered is then true.
-func (t *adminFlags) ledgerEntries(cmd *cobra.Command, cl *kgo.Client, dest []kgo.Opt) (entries []ledger.Entry, remembered bool, err error) {
+func (t *adminFlags) ledgerEntries(
+	cmd *cobra.Command,
+	cl *kgo.Client,
+	dest []kgo.Opt,
+) (entries []ledger.Entry, remembered bool, err error) {
 	ctx := cmd.Context()
 	name, err := ledger.Locate(ctx, cl)
 	if err != nil {
@@ -179,24 +183,25 @@ Exit codes: 0 done, 1 failed or some partitions are left, 2 wrong usage.`,
 			if err != nil {
 				return fmt.Errorf("--input: %w", err)
 			}
-			return withRestoreDestination(cmd.Context(), &partitionFlags{config: path}, func(_ *config.Config, s restore.Destination) error {
-				outcomes, err := s.Import(cmd.Context(), &x, trust)
-				if err != nil {
-					return err
-				}
-				for _, p := range s.View.All() {
-					named := func(o restore.Outcome) bool { return o.Topic == p.Topic && o.Partition == p.Partition }
-					if p.Lost() != nil && !slices.ContainsFunc(outcomes, named) {
-						outcomes = append(outcomes, restore.Outcome{
-							Topic:     p.Topic,
-							Partition: p.Partition,
-							Problem:   "the export has no record of it",
-						})
+			return withRestoreDestination(cmd.Context(), &partitionFlags{config: path},
+				func(_ *config.Config, s restore.Destination) error {
+					outcomes, err := s.Import(cmd.Context(), &x, trust)
+					if err != nil {
+						return err
 					}
-				}
-				return printRestored(cmd, asJSON, outcomes, nil,
-					problem.Say("Keep their topics. %s tries to bring them back from their logs.", problem.Run("ledger rebuild")))
-			})
+					for _, p := range s.View.All() {
+						named := func(o restore.Outcome) bool { return o.Topic == p.Topic && o.Partition == p.Partition }
+						if p.Lost() != nil && !slices.ContainsFunc(outcomes, named) {
+							outcomes = append(outcomes, restore.Outcome{
+								Topic:     p.Topic,
+								Partition: p.Partition,
+								Problem:   "the export has no record of it",
+							})
+						}
+					}
+					return printRestored(cmd, asJSON, outcomes, nil,
+						problem.Say("Keep their topics. %s tries to bring them back from their logs.", problem.Run("ledger rebuild")))
+				})
 		},
 	}
 	configFlag(cmd, &path)
@@ -241,7 +246,13 @@ func withRestoreDestination(ctx context.Context, d *partitionFlags, f func(*conf
 
 // printRestored prints the result of `ledger import` or `ledger rebuild`. It adds restoredAdvice if some partitions were restored, and
 // lostAdvice if some partitions are still lost.
-func printRestored(cmd *cobra.Command, asJSON bool, outcomes []restore.Outcome, restoredAdvice []string, lostAdvice problem.Text) (err error) {
+func printRestored(
+	cmd *cobra.Command,
+	asJSON bool,
+	outcomes []restore.Outcome,
+	restoredAdvice []string,
+	lostAdvice problem.Text,
+) (err error) {
 	var rows []table.Row
 	var problems []string
 	for _, o := range outcomes {

@@ -150,7 +150,9 @@ func sourceMetadata(ctx context.Context, c *config.Config, m *config.Mirror) (md
 // partition was still being mirrored. Otherwise clientLocations fails.
 func clientLocations(c *config.Config, view *ledger.View, result *restore.RebuildResult, clientsOn string) (map[string]epoch.Side, error) {
 	out := map[string]epoch.Side{}
-	mirrored := !slices.ContainsFunc(result.Outcomes, func(o restore.Outcome) bool { return o.State == "" || o.State == epoch.StateStopped })
+	mirrored := !slices.ContainsFunc(result.Outcomes, func(o restore.Outcome) bool {
+		return o.State == "" || o.State == epoch.StateStopped
+	})
 	for _, l := range c.Listeners {
 		switch {
 		case l.FrontMirror == "":

@@ -85,10 +85,13 @@ func addMirrors(a *textOutput, ms []control.MirrorStatus) {
 			details = append(details, "unclean elections supported")
 		}
 		for _, id := range slices.Sorted(maps.Keys(m.ConfiguredDifferently)) {
-			details = append(details, fmt.Sprintf("instance %s has other settings: %s", id, strings.Join(m.ConfiguredDifferently[id], ", ")))
+			details = append(details,
+				fmt.Sprintf("instance %s has other settings: %s", id, strings.Join(m.ConfiguredDifferently[id], ", ")))
 		}
 		remarks.add(name, strings.Join(details, "; "))
-		rows = append(rows, table.Row{m.Name, source, m.Topics, m.Partitions, formatStates(m.States), mirrorLag(m), strings.Join(details, "; ")})
+		rows = append(rows, table.Row{
+			m.Name, source, m.Topics, m.Partitions, formatStates(m.States), mirrorLag(m), strings.Join(details, "; "),
+		})
 	}
 	header := table.Row{"mirror", "source", "topics", "partitions", "states", "lag", "notes"}
 	if a.wide {

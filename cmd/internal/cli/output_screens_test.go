@@ -161,7 +161,8 @@ func aBadDay(t *world.World, s *site, n int) {
 		records = append(records, &kgo.Record{Topic: topic, Value: []byte("only here")})
 	}
 	require.NoError(t, client.ProduceSync(t.Context(), records...).FirstErr())
-	s.shows("failback --all --dry-run", 0, linesInTrouble, fmt.Sprintf(`A failback here hides %d offsets .* \$ lockstep failover --all$`, n))
+	s.shows("failback --all --dry-run",
+		0, linesInTrouble, fmt.Sprintf(`A failback here hides %d offsets .* \$ lockstep failover --all$`, n))
 	s.shows("failback --all", 0, linesInTrouble, fmt.Sprintf("Mirroring again: .* %d offsets that the source does not have were hidden", n))
 	s.shows("diverged", 0, linesInTrouble, fmt.Sprintf("Lockstep hides %d diverged records", n))
 

@@ -66,7 +66,8 @@ Exit codes: 0 done, 1 failed or refused, 2 wrong usage.`,
 	f.TimeVar(&d.until, "until", time.Time{}, []string{time.RFC3339}, "only records with this timestamp or an earlier one")
 	f.Int64Var(&d.first, "from-offset", 0, "only records that had this offset or a higher one")
 	f.Int64Var(&d.last, "to-offset", -1, "only records that had this offset or a lower one; -1: no bound")
-	f.BoolVar(&d.im.AllowCompacted, "compacted", false, "write to compacted topics too, where an old record replaces a newer one with its key")
+	f.BoolVar(&d.im.AllowCompacted, "compacted", false,
+		"write to compacted topics too, where an old record replaces a newer one with its key")
 	f.BoolVar(&d.im.SkipTransactions, "skip-transactions", false,
 		"leave out the records of transactions, which exactly-once applications have repeated")
 	f.BoolVar(&d.im.DryRun, "dry-run", false, "count the records, and write nothing")

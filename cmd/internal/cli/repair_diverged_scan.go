@@ -50,7 +50,10 @@ func incompleteScanError(all []incompleteScan) error {
 
 // scanDiverged calls f for each selected partition in order, with a reader of the partition's diverged records. It returns the partitions
 // in which the scan may have missed diverged records.
-func (d *partitionFlags) scanDiverged(cmd *cobra.Command, f func(p *ledger.Partition, s *diverged.Partition) error) (incomplete []incompleteScan, _ error) {
+func (d *partitionFlags) scanDiverged(
+	cmd *cobra.Command,
+	f func(p *ledger.Partition, s *diverged.Partition) error,
+) (incomplete []incompleteScan, _ error) {
 	ctx := cmd.Context()
 	conf, opts, err := d.load(ctx)
 	if err != nil {

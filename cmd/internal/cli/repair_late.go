@@ -34,7 +34,8 @@ clusters directly, with the configuration's credentials, so the source must answ
 can't be read or written, the command finishes the others, names it, and fails.`
 
 func lateCommand() *cobra.Command {
-	return groupWithDefault(lateListCommand, "late", "List, export or append the diverged records that are still on the source", lateExportCommand(), lateAppendCommand())
+	return groupWithDefault(lateListCommand, "late", "List, export or append the diverged records that are still on the source",
+		lateExportCommand(), lateAppendCommand())
 }
 
 // lateRun is the state of one run of `lockstep late`. That command lists, exports or appends the diverged records that a failover has left
@@ -130,7 +131,13 @@ func (l *lateRun) source(ctx context.Context, name string) (*late.Source, error)
 	}
 	filter, err := mirror.NewTopicFilter(m.Topics.Include, m.Topics.Exclude)
 	return &late.Source{
-		Mirror: name, Client: opts, Destination: l.dest, Self: l.clusterID, View: l.view, Topic: l.selectsTopic, Partition: l.selectsPartition,
+		Mirror:      name,
+		Client:      opts,
+		Destination: l.dest,
+		Self:        l.clusterID,
+		View:        l.view,
+		Topic:       l.selectsTopic,
+		Partition:   l.selectsPartition,
 		Mirrors: func(topic string, internal bool) bool {
 			ok, _ := filter.Select(topic, internal)
 			return ok

@@ -43,7 +43,8 @@ you set it to config. If a partition is FAILED because the support was off, run 
 			case limit == 0:
 				sentences = append(sentences, fmt.Sprintf("Mirror %s has no limit on its speed.", got.Mirror))
 			default:
-				sentences = append(sentences, fmt.Sprintf("Mirror %s now runs with max_bytes_per_second: %s.", got.Mirror, config.Bytes(limit)))
+				sentences = append(sentences,
+					fmt.Sprintf("Mirror %s now runs with max_bytes_per_second: %s.", got.Mirror, config.Bytes(limit)))
 			}
 			if req.UncleanLeaderElection == "" {
 				return newOutput(cmd, "%s", sentences[0]).flush()

@@ -110,7 +110,9 @@ func proxyFlags(cmd *cobra.Command, w *verify.Endpoint) {
 // comparisonClients returns the options for two Kafka clients: a client of the mirror's source, and a client that reads the destination
 // through Lockstep's proxy.
 func comparisonClients(ctx context.Context, c *config.Config, mirror string, w verify.Endpoint) (verify.Options, error) {
-	hasDestinationProxy := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool { return l.FrontMirror == "" })
+	hasDestinationProxy := len(w.Bootstrap) > 0 || slices.ContainsFunc(c.Listeners, func(l config.Listener) bool {
+		return l.FrontMirror == ""
+	})
 	if hasDestinationProxy && !c.TwoWay() {
 		return verify.FromConfig(network.Of(ctx), c, mirror, w)
 	}

@@ -230,7 +230,8 @@ func (j *judge) checkRights() {
 
 func (j *judge) reportUnreadACLs(rows []Row) {
 	if len(rows) > 0 {
-		j.reportUnknown(GateRights, UnknownRights, "the destination may refuse "+describeClients(rows)+", because its ACLs could not be read",
+		j.reportUnknown(GateRights, UnknownRights,
+			"the destination may refuse "+describeClients(rows)+", because its ACLs could not be read",
 			"Make sure that they cover every client.", nil)
 	}
 }

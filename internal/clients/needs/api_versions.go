@@ -38,7 +38,8 @@ func (j *judge) checkGroupProtocols() {
 			j.reportUnmet(GateMembers, what, rows, "the brokers there lack the "+p.name+" protocol",
 				"Upgrade them, or give those consumers group.protocol=classic, which share groups lack.", nil)
 		case to.LacksFeature(p.feature):
-			j.reportUnmet(GateMembers, what, rows, off, "Switch it on.", to.Tool("kafka-features.sh", "upgrade", "--feature", p.feature+"=1"))
+			j.reportUnmet(GateMembers, what, rows, off,
+				"Switch it on.", to.Tool("kafka-features.sh", "upgrade", "--feature", p.feature+"=1"))
 		case p.name != "share" && slices.ContainsFunc(to.Settings[key].Values, func(v string) bool { return v != "" && !listContains(v, p.name) }):
 			j.reportUnmet(GateMembers, what, rows, off, "Add "+p.name+" to "+key+" on them, which needs their restart.", nil)
 		}

@@ -124,7 +124,8 @@ func (j *judge) checkSettings() {
 		if !shown {
 			if rows, does, _ := j.refusedBy(r, r.kafkaDefault); len(rows) > 0 {
 				j.reportUnknown(GateSettings, unknownLimits,
-					"it is not known whether the destination allows "+does+", as used by "+describeClients(rows)+", because its brokers hide "+r.key,
+					"it is not known whether the destination allows "+does+", as used by "+
+						describeClients(rows)+", because its brokers hide "+r.key,
 					"Ask whoever runs it.", nil)
 			} else if known && to.Settings != nil {
 				hidden = append(hidden, r.key)
@@ -150,7 +151,8 @@ func (j *judge) checkSettings() {
 			"Give its brokers the source's values if you are not sure.", nil)
 	}
 	if d := differences[GateSafety]; len(d) > 0 {
-		j.warn(GateSafety, "the destination's brokers keep data less safely, because "+joinWithAnd(d), "Give them the source's values.", nil)
+		j.warn(GateSafety, "the destination's brokers keep data less safely, because "+joinWithAnd(d), "Give them the source's values.",
+			nil)
 	}
 	if len(hidden) > 0 {
 		j.warn(GateSettings, "it is not known how the destination compares in "+countAndList("setting", hidden)+", which it hides or lacks",

@@ -203,7 +203,8 @@ func (j *judge) reportUnknown(gate, unknown, cause, remedy string, command probl
 // observations for lack of room.
 func (j *judge) checkMissingData() {
 	if len(j.Seen.Silent) > 0 {
-		j.reportUnknown(GateSettings, unknownNeeds, "it is not known what the clients of "+countAndList("instance", j.Seen.Silent)+" rely on",
+		j.reportUnknown(GateSettings, unknownNeeds,
+			"it is not known what the clients of "+countAndList("instance", j.Seen.Silent)+" rely on",
 			"Run the newest release on all instances.", nil)
 	}
 	if j.Now.Sub(j.Seen.Missed) <= waves.Recent {

@@ -205,26 +205,28 @@ func (j *judge) checkLogins() {
 		showsCertificate := r.Subject+route.Subject != "" && route.TLS
 		return showsCertificate || route.Port != 0
 	})
-	forEachGroup(filterRows(slices.Concat(j.needs[LogsIn], withoutSASL), j.testedByFront), j.loginStatusOf, func(s loginStatus, rows []Row) {
-		first := rows[0]
-		switch s {
-		case usesDelegationToken:
-			j.reportUnmet(GateUsers, what, rows, "delegation tokens are valid only on the source",
-				"Give those clients a login of their own, or end them for the switch.", nil)
-		case userMissing:
-			j.reportUnmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows), "Create each user there with the same password.",
-				j.Destination.Tool("kafka-configs.sh", "--alter", "--entity-type", "users",
-					"--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
-		case nonceRefused:
-			j.reportUnmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts",
-				"Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
-		case loginRefused:
-			j.reportUnmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows),
-				"Give each user the same credentials there, and try again.", try)
-		default:
-			j.reportUntested(filterRows(rows, j.isCurrent), s == untried, try)
-		}
-	})
+	forEachGroup(filterRows(slices.Concat(j.needs[LogsIn], withoutSASL), j.testedByFront),
+		j.loginStatusOf, func(s loginStatus, rows []Row) {
+			first := rows[0]
+			switch s {
+			case usesDelegationToken:
+				j.reportUnmet(GateUsers, what, rows, "delegation tokens are valid only on the source",
+					"Give those clients a login of their own, or end them for the switch.", nil)
+			case userMissing:
+				j.reportUnmet(GateUsers, what, rows, "the brokers there lack "+usersOf(rows),
+					"Create each user there with the same password.",
+					j.Destination.Tool("kafka-configs.sh", "--alter", "--entity-type", "users",
+						"--entity-name", first.User, "--add-config", first.Mechanism+"=[password=PASSWORD]"))
+			case nonceRefused:
+				j.reportUnmet(GateUsers, what, rows, "the library sends a wrong nonce in its SCRAM login, which Kafka 4 no longer accepts",
+					"Upgrade the library, in the case of librdkafka to 2.6.1 or later.", nil)
+			case loginRefused:
+				j.reportUnmet(GateUsers, what, rows, "the brokers there have refused the login of "+usersOf(rows),
+					"Give each user the same credentials there, and try again.", try)
+			default:
+				j.reportUntested(filterRows(rows, j.isCurrent), s == untried, try)
+			}
+		})
 }
 
 func (j *judge) reportUntested(rows []Row, triable bool, try problem.Command) {

@@ -283,7 +283,8 @@ func (r Result) explain(users, cluster string) (cause, remedy string) {
 	case r.State == Missing:
 		return "the users file has no entry for " + users, "Add an entry for each user."
 	case r.State == Failed && r.Swap:
-		return what + " fails at " + cluster + inParentheses(r.Why), "Correct each user's sasl in the users file, or its account at that cluster."
+		return what + " fails at " + cluster + inParentheses(r.Why),
+			"Correct each user's sasl in the users file, or its account at that cluster."
 	case r.State == Failed:
 		return what + " fails at " + cluster + inParentheses(r.Why),
 			"Give both client.password_file and that cluster the password that the clients have."

@@ -324,7 +324,10 @@ func (j *judge) checkInstancesAgree() {
 		}
 	}
 	if len(unreported) > 0 && len(j.Routes) > 0 {
-		j.reportPending(reported[loginProblem]{what: loginProblem{cause: "nothing is proven yet", remedy: awaitTrialAdvice().Words}, instances: unreported})
+		j.reportPending(reported[loginProblem]{
+			what:      loginProblem{cause: "nothing is proven yet", remedy: awaitTrialAdvice().Words},
+			instances: unreported,
+		})
 	}
 	if len(plain) > 0 {
 		j.found = append(j.found, Finding{Gate: GateUsers, Last: j.Now, Problem: problem.Problem{
@@ -426,7 +429,9 @@ func (j *judge) swappedAt(side epoch.Side) []Row {
 // client id.
 func (j *judge) activeSwappedAt(side epoch.Side) []Row {
 	return filterRows(j.swappedAt(side), func(r Row) bool {
-		return j.Now.Sub(r.Last) <= activeTimeout || slices.ContainsFunc(j.Seen.Proofs, func(p LoginReport) bool { return p.failedForClient(r.Login, side) })
+		return j.Now.Sub(r.Last) <= activeTimeout || slices.ContainsFunc(j.Seen.Proofs, func(p LoginReport) bool {
+			return p.failedForClient(r.Login, side)
+		})
 	})
 }
 

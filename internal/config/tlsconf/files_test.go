@@ -114,7 +114,10 @@ func TestClientsNeverGetLockstepsSubjectByAReload(t *testing.T) {
 	dir, ca := t.TempDir(), tlstest.NewCA(t)
 	load := func(name string, own *tlsconf.Client) *tlsconf.Client {
 		cert, key := ca.Files(t, dir, name, name)
-		c, err := tlsconf.NewClient(name, tlsconf.ClientOptions{CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: key}, Own: own})
+		c, err := tlsconf.NewClient(name, tlsconf.ClientOptions{
+			CommonOptions: tlsconf.CommonOptions{CertFile: cert, KeyFile: key},
+			Own:           own,
+		})
 		require.NoError(t, err)
 		return c
 	}

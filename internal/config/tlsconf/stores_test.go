@@ -77,7 +77,9 @@ func TestEachKeyOfAStoreIsOwn(t *testing.T) {
 }
 
 func TestAnotherCommonNameIsNamed(t *testing.T) {
-	c, err := NewClient("test", ClientOptions{CommonOptions: CommonOptions{CertFile: "testdata/second.pem", KeyFile: "testdata/second.key"}})
+	c, err := NewClient("test", ClientOptions{
+		CommonOptions: CommonOptions{CertFile: "testdata/second.pem", KeyFile: "testdata/second.key"},
+	})
 	require.NoError(t, err)
 	err = verifyHost([][]*x509.Certificate{{leaf(c.current.Load())}}, "first")
 	require.ErrorAs(t, err, new(x509.HostnameError))

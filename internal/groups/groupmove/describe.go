@@ -17,9 +17,10 @@ import (
 func describe(ctx context.Context, cl *kgo.Client, kind Kind, names []string) (out []Group, _ error) {
 	switch kind {
 	case Consumer:
-		return describeSharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names}, func(a *kmsg.ConsumerGroupDescribeResponse) []Group {
-			return mapSlice(a.Groups, consumerGroup)
-		})
+		return describeSharded(ctx, cl, &kmsg.ConsumerGroupDescribeRequest{Groups: names},
+			func(a *kmsg.ConsumerGroupDescribeResponse) []Group {
+				return mapSlice(a.Groups, consumerGroup)
+			})
 	case Share:
 		described, err := kadm.NewClient(cl).DescribeShareGroups(ctx, names...)
 		for name, d := range described {
@@ -45,7 +46,12 @@ func describeClassic(ctx context.Context, cl *kgo.Client, names []string) ([]Gro
 
 // describeSharded sends a describe request to the groups' coordinators. It returns the groups of all coordinators that have responded, and
 // the first error.
-func describeSharded[A kmsg.Response](ctx context.Context, cl *kgo.Client, q kmsg.Request, groups func(A) []Group) (out []Group, err error) {
+func describeSharded[A kmsg.Response](
+	ctx context.Context,
+	cl *kgo.Client,
+	q kmsg.Request,
+	groups func(A) []Group,
+) (out []Group, err error) {
 	for _, shard := range cl.RequestSharded(ctx, q) {
 		err = cmp.Or(err, shard.Err)
 		if shard.Err == nil {

@@ -1,5 +1,5 @@
-// Package brokerprobe tests what brokers allow, before Lockstep depends on it: which topic configs the brokers' policies accept, and which rights
-// Lockstep's user has.
+// Package brokerprobe tests what brokers allow, before Lockstep depends on it: which topic configs the brokers' policies accept, and which
+// rights Lockstep's user has.
 package brokerprobe
 
 import (

@@ -150,7 +150,10 @@ func TestOnlyAProvenEndEndsARead(t *testing.T) {
 			leader: oldLeader{all, 50, 50, at20(func(b []byte) []byte { return b[:30] })}, to: 50, want: all[:2], err: kconn.ErrBadResponse,
 		},
 		"only an earlier batch": {
-			leader: oldLeader{all, 50, 50, at20(func([]byte) []byte { return batchAt(10) })}, to: 50, want: all[:2], err: kconn.ErrBadResponse,
+			leader: oldLeader{all, 50, 50, at20(func([]byte) []byte { return batchAt(10) })},
+			to:     50,
+			want:   all[:2],
+			err:    kconn.ErrBadResponse,
 		},
 		"an unreadable batch": {
 			leader: oldLeader{all, 50, 50, at20(func(b []byte) []byte { b[16] = 1; return b })}, to: 50, want: all[:2], err: ErrBroken,

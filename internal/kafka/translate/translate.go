@@ -153,7 +153,12 @@ type spanReader struct {
 
 func (t Partition) reader(ctx context.Context, span int) (r spanReader, err error) {
 	s := t.Log.Spans[span]
-	r = spanReader{log: t.Log, query: logread.Query{MaxBytes: 64 << 10}, recoder: protocol.NewRecoder(protocol.DefaultMaxOut), vStart: s.VStart}
+	r = spanReader{
+		log:     t.Log,
+		query:   logread.Query{MaxBytes: 64 << 10},
+		recoder: protocol.NewRecoder(protocol.DefaultMaxOut),
+		vStart:  s.VStart,
+	}
 	r.broker, r.query.Target, err = ask.Leader(ctx, t.Client, t.Topic, t.Partition)
 	if err != nil {
 		return r, err

@@ -40,7 +40,13 @@ type failoverWriter struct {
 //
 // s.View must be ready. rf is the replication factor with which the topic is created.
 func (s Destination) BackUpFailovers(ctx context.Context, rf int, log *slog.Logger) {
-	k := &failoverWriter{Destination: s, failovers: Failovers{}, pending: pendingWrites{}, ids: map[string]ledger.ID{}, detached: map[string]bool{}}
+	k := &failoverWriter{
+		Destination: s,
+		failovers:   Failovers{},
+		pending:     pendingWrites{},
+		ids:         map[string]ledger.ID{},
+		detached:    map[string]bool{},
+	}
 	feed := s.View.NewChangeFeed()
 	defer feed.Close()
 	k.updateAll()

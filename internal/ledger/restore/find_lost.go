@@ -233,7 +233,12 @@ func hasOnlyLostEntries(view *ledger.View, topic string) bool {
 // lostPartitions returns the partitions of one topic that were mirrored but have no ledger entry. whole means that the ledger has no state
 // for any of the topic's partitions. In that case, a single mirrored batch makes all partitions count as lost. Otherwise each partition
 // needs its own evidence, because partitions may have been added after a failover.
-func lostPartitions(logs []*brokerLog, samples map[*brokerLog]*stampSample, failovers Failovers, whole bool) (lost []*brokerLog, unread error) {
+func lostPartitions(
+	logs []*brokerLog,
+	samples map[*brokerLog]*stampSample,
+	failovers Failovers,
+	whole bool,
+) (lost []*brokerLog, unread error) {
 	for _, l := range logs {
 		switch s := samples[l]; {
 		case s == nil: // The partition has a ledger entry, so it was not sampled.

@@ -35,7 +35,11 @@ type kerberos struct {
 }
 
 func newKerberos(s config.SASL) *kerberos {
-	return &kerberos{kdc: kdc{s.Username, s.Kerberos}, granting: newCredentialCache[ticket](ticketMaxAge), services: map[string]*credentialCache[ticket]{}}
+	return &kerberos{
+		kdc:      kdc{s.Username, s.Kerberos},
+		granting: newCredentialCache[ticket](ticketMaxAge),
+		services: map[string]*credentialCache[ticket]{},
+	}
 }
 
 // Name implements sasl.Mechanism.

@@ -42,7 +42,13 @@ type loginThrottle struct {
 }
 
 func newLoginThrottle(m sasl.Mechanism, atOnce int, timeout time.Duration) *loginThrottle {
-	return &loginThrottle{Mechanism: m, atOnce: atOnce, timeout: timeout, inProgress: map[*loginAttempt]time.Time{}, ended: make(chan struct{})}
+	return &loginThrottle{
+		Mechanism:  m,
+		atOnce:     atOnce,
+		timeout:    timeout,
+		inProgress: map[*loginAttempt]time.Time{},
+		ended:      make(chan struct{}),
+	}
 }
 
 // BackoffError is the error of a SASL login that was not attempted, because Lockstep is backing off after the previous login was refused.

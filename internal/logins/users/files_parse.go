@@ -85,8 +85,13 @@ type tableBuilder struct {
 
 func newTableBuilder(c *config.Config, was *Table, own *[2]tlsconf.OwnNames, w *watcher) *tableBuilder {
 	return &tableBuilder{
-		Table:  &Table{byID: map[ID]*User{}, byPrincipal: [2]map[string]*User{{}, {}}, replaced: make(chan struct{})},
-		config: c, previous: cmp.Or(was, &Table{}), own: own, watcher: w, logins: [2]map[identity]*User{{}, {}}, mistakes: map[string]error{},
+		Table:    &Table{byID: map[ID]*User{}, byPrincipal: [2]map[string]*User{{}, {}}, replaced: make(chan struct{})},
+		config:   c,
+		previous: cmp.Or(was, &Table{}),
+		own:      own,
+		watcher:  w,
+		logins:   [2]map[identity]*User{{}, {}},
+		mistakes: map[string]error{},
 	}
 }
 

@@ -113,7 +113,9 @@ type Forecast struct {
 
 // Forecast predicts what a switch would do to the groups that moves selects. It changes nothing on either cluster.
 func (s Source) Forecast(ctx context.Context, to Destination, moves func(group string) bool) (f Forecast, _ error) {
-	groups, err := groupmove.ActiveGroups(ctx, s.Client, func(name string) bool { return isClientGroup(name) && s.CopiesGroup(name) && moves(name) })
+	groups, err := groupmove.ActiveGroups(ctx, s.Client, func(name string) bool {
+		return isClientGroup(name) && s.CopiesGroup(name) && moves(name)
+	})
 	if err != nil {
 		return f, err
 	}

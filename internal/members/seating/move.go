@@ -67,8 +67,17 @@ type Mover struct {
 // New returns a Mover that has not created any seats yet. The caller must close it.
 func New(o Options) *Mover {
 	return &Mover{
-		Options: o, known: seats.KnownMembers{}, lastHeartbeat: map[string]time.Time{}, groups: map[string]*seatedGroup{}, failed: map[string]error{},
-		to: &coordinatorClient{client: o.To.Client, dialer: o.Dialer, addrs: map[string]string{}, idle: map[string][]*kconn.Conn{}},
+		Options:       o,
+		known:         seats.KnownMembers{},
+		lastHeartbeat: map[string]time.Time{},
+		groups:        map[string]*seatedGroup{},
+		failed:        map[string]error{},
+		to: &coordinatorClient{
+			client: o.To.Client,
+			dialer: o.Dialer,
+			addrs:  map[string]string{},
+			idle:   map[string][]*kconn.Conn{},
+		},
 	}
 }
 
@@ -103,7 +112,9 @@ func (m *Mover) DescribeGroups(ctx context.Context) (*GroupSnapshot, error) {
 		if err != nil || len(l.from) == 0 {
 			return err
 		}
-		onDestination, err := groupmove.ActiveGroups(ctx, m.To.Client, func(name string) bool { return groupmove.ContainsGroup(l.from, name) })
+		onDestination, err := groupmove.ActiveGroups(ctx, m.To.Client, func(name string) bool {
+			return groupmove.ContainsGroup(l.from, name)
+		})
 		clear(l.to)
 		for _, g := range onDestination {
 			l.to[g.Name] = g
@@ -122,7 +133,12 @@ func retry(ctx context.Context, try func(context.Context) error) error {
 //
 // fresh is true if Prepare has planned seats for groups that had none. Further groups may have started while those seats were created.
 // unseen is true if some group can't be planned yet, but may get seats after its members' next heartbeats.
-func (m *Mover) Prepare(ctx context.Context, l *GroupSnapshot, moves func(group string) bool, until time.Time) (fresh, unseen bool, err error) {
+func (m *Mover) Prepare(
+	ctx context.Context,
+	l *GroupSnapshot,
+	moves func(group string) bool,
+	until time.Time,
+) (fresh, unseen bool, err error) {
 	if m.owners == nil {
 		m.owners, err = m.readOwners(ctx)
 		if err != nil {

@@ -266,7 +266,11 @@ func (p *Plan) FinalHeartbeats(ids []string, size func(topic string) int) (all [
 	}
 	if !p.Upgrade.stable || slices.ContainsFunc(p.Upgrade.Topics(), func(topic string) bool { return owned[topic] < size(topic) }) {
 		const id = madeUpPrefix + "rebalance"
-		all = append(all, p.joinHeartbeat(id, nil), &kmsg.ConsumerGroupHeartbeatRequest{Group: p.Group, MemberID: id, MemberEpoch: leaveEpoch})
+		all = append(all, p.joinHeartbeat(id, nil), &kmsg.ConsumerGroupHeartbeatRequest{
+			Group:       p.Group,
+			MemberID:    id,
+			MemberEpoch: leaveEpoch,
+		})
 	}
 	return all
 }

@@ -95,7 +95,8 @@ func EvictionProblems(all []Eviction) []problem.Problem {
 	for effect, byCause := range groups {
 		for _, why := range slices.Sorted(maps.Keys(byCause)) {
 			p := problem.Problem{
-				Cause:  "the members of " + FormatGroups(byCause[why]) + " can't move along (" + why + "), so they " + Effect(effect).String(),
+				Cause: "the members of " + FormatGroups(byCause[why]) +
+					" can't move along (" + why + "), so they " + Effect(effect).String(),
 				Remedy: "stop them for the switch if that would do harm",
 			}
 			if why == ReasonDenied {

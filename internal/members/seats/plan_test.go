@@ -128,7 +128,12 @@ func TestARollTellsOnlyChangesAndStaysBounded(t *testing.T) {
 func TestOnlyAnEvictionThatSkipsBlocks(t *testing.T) {
 	require.True(t, AlwaysRejoins(ClassicGroup{Protocol: "RoundRobinAssigner"}))
 	require.False(t, AlwaysRejoins(groupOf("Stable", "a")))
-	found := EvictionProblems([]Eviction{{"a", "why", Repeats}, {"b", ReasonAlwaysRejoins, Skips}, {"d\x1b", "why", Skips}, {"c", "why", Skips}})
+	found := EvictionProblems([]Eviction{
+		{"a", "why", Repeats},
+		{"b", ReasonAlwaysRejoins, Skips},
+		{"d\x1b", "why", Skips},
+		{"c", "why", Skips},
+	})
 	require.Len(t, found, 3)
 	for i, groups := range []string{`the groups "c", "d\x1b"`, `group "b"`, `group "a"`} {
 		require.Contains(t, found[i].Cause, groups)

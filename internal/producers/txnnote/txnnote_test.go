@@ -60,7 +60,8 @@ func TestSameProducerIDOnBothClustersW16(t *testing.T) {
 		require.Equal(t, given, shown.WithoutAlias())
 		require.Equal(t, epoch < 2, p.Outdated(given))
 	}
-	require.Equal(t, p.ClientIdentity(Identity{0, 1}), *OldClusterState{Holder: done(0, 1, 200), Before: p}.NewState(done(0, 2, 100)).Client)
+	require.Equal(t, p.ClientIdentity(Identity{0, 1}),
+		*OldClusterState{Holder: done(0, 1, 200), Before: p}.NewState(done(0, 2, 100)).Client)
 }
 
 func TestLaterProducerOnTheNewClusterIsLeftAlone(t *testing.T) {
@@ -80,7 +81,12 @@ func TestTrimKeepsTheIDThatASinkUsesNext(t *testing.T) {
 		return IDState{Newest: &producers.Holder{ProducerID: id, State: "Empty", StartMillis: -1}}
 	}
 	s := Snapshot{
-		IDs: map[string]IDState{"s-0-1": {Newest: done(1, 1, 100)}, "s-0-2": taken(2), "s-0-3": {Newest: done(3, 1, 200)}, "s-0-4": taken(4)},
+		IDs: map[string]IDState{
+			"s-0-1": {Newest: done(1, 1, 100)},
+			"s-0-2": taken(2),
+			"s-0-3": {Newest: done(3, 1, 200)},
+			"s-0-4": taken(4),
+		},
 	}
 	_, err := s.trim(250)
 	require.NoError(t, err)

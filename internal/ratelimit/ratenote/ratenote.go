@@ -79,7 +79,10 @@ func share(limit int64, own usage, others []usage) ratelimit.Rates {
 		// share is reserved for it.
 		instances, throttled = instances+1, throttled+1
 	}
-	return ratelimit.Rates{CaughtUp: max(own.CaughtUpRate+spare/instances, limit/instances, 1), All: max(own.CaughtUpRate+spare/throttled, limit/100, 1)}
+	return ratelimit.Rates{
+		CaughtUp: max(own.CaughtUpRate+spare/instances, limit/instances, 1),
+		All:      max(own.CaughtUpRate+spare/throttled, limit/100, 1),
+	}
 }
 
 // Sharer computes this instance's share of a mirror's limit in bytes per second, from the usage that all instances publish in the ledger.

@@ -52,7 +52,13 @@ type epochChange struct {
 }
 
 func newVisibleHistory(r *ledger.PartitionState, failovers []*restore.Failover) *visibleHistory {
-	b := &visibleHistory{epochEnds: map[int32]int64{}, lastBatches: map[int16]batchPosition{}, epochChanges: map[epochChange]bool{}, state: r, hasFailover: len(failovers) > 0}
+	b := &visibleHistory{
+		epochEnds:    map[int32]int64{},
+		lastBatches:  map[int16]batchPosition{},
+		epochChanges: map[epochChange]bool{},
+		state:        r,
+		hasFailover:  len(failovers) > 0,
+	}
 	b.emptied = r.Lineage != "" && (len(r.Past) == 0 || r.Past[0].Lineage != "")
 	var newest *restore.Failover
 	for _, s := range failovers {

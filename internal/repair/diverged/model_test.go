@@ -417,7 +417,13 @@ func (w *world) clean(i int) {
 }
 
 func (w *world) record() *ledger.PartitionState {
-	return &ledger.PartitionState{Log: *w.book.Log, Shadow: w.book.Shadow, Lineage: w.book.Self.Lineage, Past: w.book.Self.Before, Cut: w.cut}
+	return &ledger.PartitionState{
+		Log:     *w.book.Log,
+		Shadow:  w.book.Shadow,
+		Lineage: w.book.Self.Lineage,
+		Past:    w.book.Self.Before,
+		Cut:     w.cut,
+	}
 }
 
 // diverged returns the records that the product reports.

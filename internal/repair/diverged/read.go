@@ -114,7 +114,11 @@ const maxScans = 8
 // scanUntilStable repeats a scan until the partition's ledger entry lists the same visible ranges of the log (spans) before and after the
 // scan. With an outdated entry, all batches of a newer range would seem hidden. They would be exported as diverged, although clients can
 // read them.
-func scanUntilStable(state *ledger.PartitionState, scan func(*ledger.PartitionState) (*scanResult, error), newest func() (*ledger.PartitionState, error)) (*scanResult, error) {
+func scanUntilStable(
+	state *ledger.PartitionState,
+	scan func(*ledger.PartitionState) (*scanResult, error),
+	newest func() (*ledger.PartitionState, error),
+) (*scanResult, error) {
 	for range maxScans {
 		f, err := scan(state)
 		if err != nil || len(f.hidden) == 0 {

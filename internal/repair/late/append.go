@@ -17,26 +17,26 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// AppendOptions configures `lockstep late append`, which appends the late records of the former source to the cluster in use.
+// AppendOptions configures `lockstep late append`, which appends the diverged records of the former source to the cluster in use.
 type AppendOptions struct {
-	// AllowCompacted allows appending to compacted topics, in which a late record may replace a newer record with the same key.
+	// AllowCompacted allows appending to compacted topics, in which a diverged record may replace a newer record with the same key.
 	AllowCompacted bool
-	// Named are the topics that the operator has given by name. A topic that was never mirrored gets late records only if it is in Named.
+	// Named are the topics that the operator has given by name. A topic that was never mirrored gets diverged records only if it is in Named.
 	Named []string
 	Wait  writeback.Wait // waits for producers' retries
 	// Done is called for each range that could be read, with the number of records that are committed.
 	Done func(g Range, records int64)
 }
 
-// targetTopic describes a topic of the destination to which late records are to be appended. It is used to check beforehand that the append
-// is possible and safe.
+// targetTopic describes a topic of the destination to which diverged records are to be appended. It is used to check beforehand that the
+// append is possible and safe.
 type targetTopic struct {
 	partitions int
 	compacted  bool
 	err        error
 }
 
-// Append appends the selected late records, and returns the ranges that it could not finish.
+// Append appends the selected diverged records, and returns the ranges that it could not finish.
 func (s *Source) Append(ctx context.Context, a AppendOptions) (bad []Range, _ error) {
 	c, err := s.connect()
 	if err != nil {
@@ -78,7 +78,9 @@ func (s *Source) Append(ctx context.Context, a AppendOptions) (bad []Range, _ er
 				g.Err = g.eachMissing(ctx, s.View, func(writeback.Record) error { return why })
 				g.refused = true
 			} else if g.scan != nil && g.scan.destination != nil {
-				g.Err = a.Wait.For(ctx, &g.scan.retries, writeback.MovedAt(s.View, g.state), func() error { return s.searchRetries(ctx, g) })
+				g.Err = a.Wait.For(ctx, &g.scan.retries, writeback.MovedAt(s.View, g.state), func() error {
+					return s.searchRetries(ctx, g)
+				})
 			}
 		}
 		err := run.appendLinked(ctx, linked)
@@ -133,7 +135,7 @@ func groupByTransactions(ranges []*Range, linked [][]partkey.Key) (all [][]*Rang
 	return all
 }
 
-// targetsOf describes the destination's topics for which the source may have late records.
+// targetsOf describes the destination's topics for which the source may have diverged records.
 func targetsOf(ctx context.Context, cl *kgo.Client, ranges []*Range) (map[string]targetTopic, error) {
 	out := map[string]targetTopic{}
 	for _, g := range ranges {

@@ -23,7 +23,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/topics/deletenote"
 )
 
-// gainedNote holds how far the late records of a never mirrored partition have been appended. The source got such a partition after a
+// gainedNote holds how far the diverged records of a never mirrored partition have been appended. The source got such a partition after a
 // failover. No failover identifies the partition, so the note's id ends in the source's topic id.
 var gainedNote = ledger.Declare[latenote.Appended]("late-gained", ledger.PerTopic, "4ed9678")
 
@@ -39,8 +39,8 @@ type sourceSnapshot struct {
 // offsetMap holds the result of ListOffsets requests to the source, by partition. A partition is missing if its leader has not responded.
 type offsetMap map[partkey.Key]int64
 
-// Ranges queries the source for the offset ranges of the selected partitions' late records, and returns the ranges sorted. It fails only if
-// the source as a whole can't be used.
+// Ranges queries the source for the offset ranges of the selected partitions' diverged records, and returns the ranges sorted. It fails
+// only if the source as a whole can't be used.
 func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
@@ -84,7 +84,7 @@ func (s *Source) Ranges(ctx context.Context) ([]Range, error) {
 	return slices.DeleteFunc(out, func(g Range) bool { return !s.Partition(g.Partition) }), nil
 }
 
-// chooseTopics returns the topics that may have late records, and the STOPPED partitions that have a leader on the source.
+// chooseTopics returns the topics that may have diverged records, and the STOPPED partitions that have a leader on the source.
 func (s *Source) chooseTopics(
 	ctx context.Context,
 	cl *kgo.Client,
@@ -97,7 +97,7 @@ func (s *Source) chooseTopics(
 		retired := f.CopyGone() && f.Cause == deletenote.Retired && f.SourceID == ledger.ID(t.ID)
 		switch {
 		case s.View.HasTopic(name):
-			// The topic was mirrored to this cluster. It has late records only if it has failed over, and then it is already in topics.
+			// The topic was mirrored to this cluster. It has diverged records only if it has failed over, and then it is already in topics.
 		case retired:
 			// Clients have deleted the topic on this cluster, so its records on the source are not late.
 		case s.Topic(name) && s.Mirrors(name, t.IsInternal):
@@ -137,7 +137,7 @@ func (s *Source) rangesOf(l *sourceSnapshot, topic string, stopped []*ledger.Par
 	}
 	t := l.meta.Topics[topic]
 	rulesOutGains := func(g Range) bool {
-		// A failed-over partition can rule out late records in the topic's never mirrored partitions. If the source has failed back, these
+		// A failed-over partition can rule out diverged records in the topic's never mirrored partitions. If the source has failed back, these
 		// partitions hold copies of the destination's records. An error may apply to them too, unless it only says that one partition's
 		// leader doesn't respond.
 		return g.FailedBack || (g.Err != nil && !errors.Is(g.Err, errNoResponse))
@@ -209,7 +209,7 @@ func (s *Source) mirrorsFromDestination(l *sourceSnapshot, topic string) (copies
 // clusters.
 func mayCopyFrom(p *ledger.Partition, cluster string) bool {
 	if p.Record == nil {
-		// The ledger entry can't be read, so assume a copy. Otherwise this cluster's own records might be appended again as late records.
+		// The ledger entry can't be read, so assume a copy. Otherwise this cluster's own records might be appended again as diverged records.
 		return true
 	}
 	return p.Record.SourceCluster == cluster || slices.Contains(p.Record.Path, cluster)

@@ -1,6 +1,6 @@
-// Package late reads late records from the former source, and appends them to the cluster that was failed over to ("this cluster"). Late
-// records were not mirrored before the failover, or were written to the source afterwards. They include the records of partitions and
-// topics that are new on the source.
+// Package late reads diverged records from the former source, and appends them to the cluster that was failed over to ("this cluster").
+// Diverged records were not mirrored before the failover, or were written to the source afterwards. They include the records of partitions
+// and topics that are new on the source.
 package late
 
 import (
@@ -23,12 +23,12 @@ import (
 // responseTimeout is how long a cluster may take to respond.
 const responseTimeout = 30 * time.Second
 
-// Range is the range of offsets in which one partition of the former source has late records. It also holds the counts and the errors that
-// `lockstep late` reports for the partition.
+// Range is the range of offsets in which one partition of the former source has diverged records. It also holds the counts and the errors
+// that `lockstep late` reports for the partition.
 type Range struct {
 	Topic     string
 	Partition int32
-	// Err says why the partition's late records can't be read or appended.
+	// Err says why the partition's diverged records can't be read or appended.
 	Err error
 	// Deleted reports that the source no longer has the topic. The range is empty then.
 	Deleted bool
@@ -63,8 +63,8 @@ type Range struct {
 	refused      bool       // no record may be written to the destination's partition
 }
 
-// Source gives access to the late records on one mirror's former source cluster. Its methods list the records, read them, or append them to
-// the destination.
+// Source gives access to the diverged records on one mirror's former source cluster. Its methods list the records, read them, or append
+// them to the destination.
 type Source struct {
 	Mirror              string
 	Client, Destination []kgo.Opt
@@ -96,7 +96,7 @@ func SourceLedger(ctx context.Context, source []kgo.Opt) (v *ledger.View, _ erro
 	return v, nil
 }
 
-// clients holds the Kafka clients for the source and the destination, while late records are read or appended.
+// clients holds the Kafka clients for the source and the destination, while diverged records are read or appended.
 type clients struct{ source, destination *kgo.Client }
 
 func (s *Source) connect() (c clients, err error) {
@@ -116,8 +116,8 @@ func (c clients) close() {
 	c.destination.Close()
 }
 
-// Read passes every late record of the selected partitions to the callback each, in order. It calls done after each finished partition. A
-// record is valid only during the callback. Read returns the ranges that have an error.
+// Read passes every diverged record of the selected partitions to the callback each, in order. It calls done after each finished partition.
+// A record is valid only during the callback. Read returns the ranges that have an error.
 func (s *Source) Read(ctx context.Context, each func(writeback.Record) error, done func(Range)) (bad []Range, _ error) {
 	c, err := s.connect()
 	if err != nil {

@@ -18,19 +18,19 @@ import (
 // not do, because it stops at the first open transaction. It would get only a part of the transactions that overlap the open transaction,
 // and none of the later committed records.
 
-// rangeScan is the result of the first pass over a range of late records: the transaction markers in the range, and the records that
+// rangeScan is the result of the first pass over a range of diverged records: the transaction markers in the range, and the records that
 // producers have sent again. The second pass uses it to decide which records to append.
 type rangeScan struct {
 	source      writeback.Log
 	destination writeback.Log         // nil if the destination lacks the partition
 	markers     map[int64][]txnMarker // by producer id, in order
 	retries     writeback.Retries
-	// decidedBelow is the offset at which the first open transaction with late records begins, or the end of the range.
+	// decidedBelow is the offset at which the first open transaction with diverged records begins, or the end of the range.
 	decidedBelow int64
 }
 
-// txnMarker is the offset and the outcome of a transaction marker on the source. It shows whether the producer's preceding late records are
-// committed.
+// txnMarker is the offset and the outcome of a transaction marker on the source. It shows whether the producer's preceding diverged records
+// are committed.
 type txnMarker struct {
 	offset int64
 	commit bool
@@ -48,7 +48,7 @@ func (g *Range) openAtFailover(b protocol.Batch) bool {
 	})
 }
 
-// records calls f for each late record of a batch. fresh is true if the record has not been written back yet.
+// records calls f for each diverged record of a batch. fresh is true if the record has not been written back yet.
 func (g *Range) records(b protocol.Batch, commit int64, written *writeback.Written, f func(r writeback.Record, fresh bool) error) error {
 	wasOpen := g.openAtFailover(b)
 	return writeback.Records(b, commit, func(r writeback.Record) error {
@@ -116,7 +116,7 @@ func (g *Range) scanSource(ctx context.Context, source writeback.Log, written *w
 	return err
 }
 
-// recordStatus says whether a late record still has to be appended to the destination, or why the destination already has it.
+// recordStatus says whether a diverged record still has to be appended to the destination, or why the destination already has it.
 type recordStatus uint8
 
 const (

@@ -137,7 +137,12 @@ func (w *failedOver) loseTail() {
 // late checks the diverged records against the model, and takes them over if it appends.
 func (w *failedOver) late(t *rapid.T, appends bool) {
 	ctx, key := context.Background(), partkey.Of("t", 0)
-	g := Range{Topic: "t", divergeOffset: w.fork, openTxns: w.leftOut, readProgress: func() (latenote.Appended, error) { return w.done, nil }}
+	g := Range{
+		Topic:         "t",
+		divergeOffset: w.fork,
+		openTxns:      w.leftOut,
+		readProgress:  func() (latenote.Appended, error) { return w.done, nil },
+	}
 	g.setOffsets(&sourceSnapshot{
 		start: offsetMap{key: 0}, high: offsetMap{key: w.source.End},
 		meta: kadm.Metadata{Topics: kadm.TopicDetails{"t": {Partitions: kadm.PartitionDetails{0: {LeaderEpoch: w.source.Epoch}}}}},

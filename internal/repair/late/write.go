@@ -14,7 +14,7 @@ import (
 	"github.com/lockstep-kafka/lockstep/internal/repair/writeback"
 )
 
-// appender writes late records to the destination for one run of `lockstep late append`. It tracks how many records are committed, and
+// appender writes diverged records to the destination for one run of `lockstep late append`. It tracks how many records are committed, and
 // which topics have failed.
 type appender struct {
 	*Source
@@ -86,7 +86,7 @@ func (a *appender) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-// rangeProgress tracks how far one partition's late records have been appended in the open transaction. The progress is stored in the
+// rangeProgress tracks how far one partition's diverged records have been appended in the open transaction. The progress is stored in the
 // ledger when the transaction commits.
 type rangeProgress struct {
 	g                        *Range

@@ -1,6 +1,6 @@
-// Package latenote defines the ledger notes about late records. These are records that the former source has, and that a STOPPED partition
-// lacks. The instance that mirrored the partition stores the offset at which the late records end. `lockstep late` stores how far it has
-// appended them.
+// Package latenote defines the ledger notes about diverged records. These are records that the former source has, and that a STOPPED
+// partition lacks. The instance that mirrored the partition stores the offset at which the diverged records end. `lockstep late` stores how
+// far it has appended them.
 package latenote
 
 import (
@@ -18,24 +18,24 @@ import (
 var (
 	// SeenNote holds how far the source has been written to after a failover.
 	SeenNote = ledger.Declare[Seen]("late", ledger.PerPartition, "9fd705b")
-	// AppendedNote holds how far late records have been appended.
+	// AppendedNote holds how far diverged records have been appended.
 	AppendedNote = ledger.Declare[Appended]("late-appended", ledger.PerPartition, "9fd705b")
 )
 
-// Seen is the ledger note that holds the range of a partition's late records, as Lockstep last observed it on the former source. It lets
-// commands count the late records without querying the source.
+// Seen is the ledger note that holds the range of a partition's diverged records, as Lockstep last observed it on the former source. It
+// lets commands count the diverged records without querying the source.
 type Seen struct {
 	FailoverAt time.Time `json:"stop"` // identifies the failover; equals Left.At in the partition's state
 	From       int64     `json:"from"` // the first offset of the source that was not mirrored
 	End        int64     `json:"end"`  // the source's high watermark
 	At         time.Time `json:"at"`   // when End was first observed
-	// FailedBack is set once the former source has failed back, which truncates its late records. From then on, its log grows only by
+	// FailedBack is set once the former source has failed back, which truncates its diverged records. From then on, its log grows only by
 	// mirrored records, which are not late.
 	FailedBack bool `json:"over,omitempty"`
 }
 
-// Appended is the ledger note that says how far `lockstep late append` has appended a partition's late records. The next run continues from
-// there.
+// Appended is the ledger note that says how far `lockstep late append` has appended a partition's diverged records. The next run continues
+// from there.
 type Appended struct {
 	FailoverAt time.Time `json:"stop"`
 	Next       int64     `json:"next"` // the source's offset at which the next append continues
@@ -47,7 +47,7 @@ func Stopped(r *ledger.PartitionState) bool {
 	return r != nil && r.State == epoch.StateStopped && r.Left != nil && r.Left.Offset >= 0
 }
 
-// SeenOf returns the last observed range of late records for a [Stopped] partition. If the ledger note is missing or unreadable, SeenOf
+// SeenOf returns the last observed range of diverged records for a [Stopped] partition. If the ledger note is missing or unreadable, SeenOf
 // returns the range that was known at the failover. The instance that mirrored the partition then stores a new note if the source's log has
 // grown since.
 func SeenOf(v *ledger.View, r *ledger.PartitionState) Seen {
@@ -57,7 +57,7 @@ func SeenOf(v *ledger.View, r *ledger.PartitionState) Seen {
 	return Seen{FailoverAt: r.Left.At, From: r.Left.Offset, End: max(r.Left.SourceEnd, r.Left.Offset), At: r.Left.Heard}
 }
 
-// AppendedOf returns how far the late records of a [Stopped] partition have been appended.
+// AppendedOf returns how far the diverged records of a [Stopped] partition have been appended.
 func AppendedOf(v *ledger.View, r *ledger.PartitionState) (Appended, error) {
 	if a, err := AppendedNote.Value(v, r.Key()); err != nil || a.FailoverAt.Equal(r.Left.At) {
 		return a, err
@@ -65,18 +65,18 @@ func AppendedOf(v *ledger.View, r *ledger.PartitionState) (Appended, error) {
 	return Appended{FailoverAt: r.Left.At}, nil
 }
 
-// Count says how many late records a STOPPED partition has on the former source, and how many of them have been appended. Lockstep reports
-// it to the operator.
+// Count says how many diverged records a STOPPED partition has on the former source, and how many of them have been appended. Lockstep
+// reports it to the operator.
 type Count struct {
 	// Offsets counts the offsets that the source has and this cluster lacks. Transaction markers and aborted records have offsets too, so
 	// there may be fewer records.
 	Offsets   int64     `json:"offsets"`
 	SourceEnd int64     `json:"source_end"`
 	Seen      time.Time `json:"seen,omitzero"` // when SourceEnd was first observed
-	Appended  int64     `json:"appended"`      // the number of late records that were appended to this cluster
+	Appended  int64     `json:"appended"`      // the number of diverged records that were appended to this cluster
 }
 
-// CountOf returns a partition's count, or nil if no late record is known.
+// CountOf returns a partition's count, or nil if no diverged record is known.
 func CountOf(v *ledger.View, r *ledger.PartitionState) *Count {
 	if !Stopped(r) {
 		return nil
@@ -84,10 +84,10 @@ func CountOf(v *ledger.View, r *ledger.PartitionState) *Count {
 	s := SeenOf(v, r)
 	a, _ := AppendedOf(v, r) // an unreadable note only makes the count too high
 	if s.FailedBack {
-		return nil // The source has failed back, which has truncated its late records. Its log now grows by copies from this cluster.
+		return nil // The source has failed back, which has truncated its diverged records. Its log now grows by copies from this cluster.
 	}
 	if s.End <= s.From && a.Records == 0 {
-		return nil // No late record was observed on the source, and none was appended.
+		return nil // No diverged record was observed on the source, and none was appended.
 	}
 	return &Count{Offsets: max(s.End-max(s.From, a.Next), 0), SourceEnd: max(s.End, a.Next), Seen: s.At, Appended: a.Records}
 }

@@ -84,7 +84,14 @@ var ErrFenced = errors.New("another append or import has taken over, or the dest
 // New returns a Writer. It fences earlier runs, and waits until view, which must be running, shows everything that they have committed. So
 // the caller must call New before it decides which records are left to write. units must already contain the records that will be added or
 // skipped.
-func New(ctx context.Context, dest []kgo.Opt, view *ledger.View, topics []string, compacted bool, units *AtomicUnits) (_ *Writer, err error) {
+func New(
+	ctx context.Context,
+	dest []kgo.Opt,
+	view *ledger.View,
+	topics []string,
+	compacted bool,
+	units *AtomicUnits,
+) (_ *Writer, err error) {
 	ctx, cancel := transit.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	w := &Writer{

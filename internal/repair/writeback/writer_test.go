@@ -64,7 +64,14 @@ func TestWritesObeyTheProxysRules(t *testing.T) {
 		})
 		require.NoError(t, err)
 		defer to.Close()
-		stop := &ledger.PartitionState{Mirror: "dc1", Topic: "orders", Partition: 1, State: epoch.StateStopped, StateEpoch: 1, CommandSeq: 1}
+		stop := &ledger.PartitionState{
+			Mirror:     "dc1",
+			Topic:      "orders",
+			Partition:  1,
+			State:      epoch.StateStopped,
+			StateEpoch: 1,
+			CommandSeq: 1,
+		}
 		require.NoError(t, to.Acquire(ctx, ledger.PartitionOf("orders", 1)))
 		require.NoError(t, to.Put(ctx, stop))
 		refused := func(why string) {

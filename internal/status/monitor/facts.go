@@ -81,7 +81,8 @@ func (m *Monitor) collectReports(l *snapshot) {
 			m.formerReport = r
 		}
 	}
-	earlier := slices.DeleteFunc(append(slices.Clone(l.others), m.ownReport, m.formerReport), func(r *verdict.Report) bool { return r == nil })
+	earlier := slices.DeleteFunc(append(slices.Clone(l.others), m.ownReport, m.formerReport),
+		func(r *verdict.Report) bool { return r == nil })
 	l.own = &verdict.Report{Instance: m.o.ID, At: l.now, Shares: map[string]verdict.Share{}, Findings: m.o.OwnFindings()}
 	for i := range l.samples {
 		share := l.samples[i].Sum(m.o.ID, earlier, l.now)

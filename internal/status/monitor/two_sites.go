@@ -271,7 +271,8 @@ func (p *TwoSites) inUseTroubles(m *Monitor, s switchover.Sites) (found []verdic
 			t.Kind = verdict.KindDisputed
 			t.Blocks = true
 			t.Command = problem.Run("failback --all")
-			t.Cause = "they were not copied before the failover, or clients that were cut off with " + p.direction().To + " wrote them afterwards"
+			t.Cause = "they were not copied before the failover, or clients that were cut off with " +
+				p.direction().To + " wrote them afterwards"
 			t.Advise("A failback hides these records, and lets %s follow. %s then saves them.",
 				p.direction().To, problem.Run("diverged export --all --output diverged.jsonl"))
 		}

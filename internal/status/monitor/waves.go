@@ -92,7 +92,9 @@ func (m *Monitor) addWaves(o *Overview) {
 		case s != nil && !s.Disputed:
 			w.setClusters([2]string{s.Clusters[0].Name, s.Clusters[1].Name}, s.ClusterOf(d.Name) == s.Clusters[1].Name)
 		case s == nil && !unread:
-			w.setClusters([2]string{cmp.Or(m.o.Direction().From, "source"), cmp.Or(m.o.Direction().To, "destination")}, m.o.View.ClientLocation(m.switchNameOf(d)).OnThisCluster)
+			w.setClusters([2]string{
+				cmp.Or(m.o.Direction().From, "source"), cmp.Or(m.o.Direction().To, "destination"),
+			}, m.o.View.ClientLocation(m.switchNameOf(d)).OnThisCluster)
 		}
 		if i := slices.IndexFunc(o.Verdict.Mirrors, func(x verdict.Mirror) bool { return x.Name == d.Name }); i >= 0 {
 			w.setLoss(&o.Verdict.Mirrors[i])

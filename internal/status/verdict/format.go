@@ -77,7 +77,8 @@ func (v *Verdict) groupsBackText(seconds float64, format string) string {
 // lossText says what a failover of a ready mirror would lose, in a form that can follow the given headline.
 func (v *Verdict) lossText(headline string) string {
 	s := fmt.Sprintf("loses at most %s%s of %s; %s",
-		Duration(v.LossSeconds), v.lossAmountText(), plural.Of(v.Topics, "topic"), v.groupsBackText(v.GroupsBackSeconds, "groups go back at most %s"))
+		Duration(v.LossSeconds), v.lossAmountText(), plural.Of(v.Topics, "topic"),
+		v.groupsBackText(v.GroupsBackSeconds, "groups go back at most %s"))
 	if headline != headReady {
 		return "a failover now " + s
 	}

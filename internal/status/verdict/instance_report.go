@@ -255,7 +255,8 @@ func (s *Sample) Sum(instance string, earlier []*Report, now time.Time) Share {
 			// Earlier reports don't apply, because copying a topic anew deletes the topic together with its groups' offsets.
 			sh.Groups.Safe = earliest(sh.Groups.Safe, r.Created)
 		default:
-			sh.Groups.Safe = earliest(sh.Groups.Safe, bestShare(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition]).Groups.Safe)
+			sh.Groups.Safe = earliest(sh.Groups.Safe,
+				bestShare(earlier, s.Mirror, r.Entry.LedgerPartition, sh.Homes[r.Entry.LedgerPartition]).Groups.Safe)
 		}
 		sh.Mirrored++
 		sh.Safe = earliest(sh.Safe, r.Safe)

@@ -79,7 +79,15 @@ func byInstance(reports []*Report) []*Report {
 
 // NotKnown returns the verdict for the case that nothing can be measured.
 func NotKnown(why string) Verdict {
-	v := Verdict{State: Unknown, AtLeast: true, LossSeconds: -1, LossRecords: -1, LossBytes: -1, GroupsBackSeconds: -1, SourceSilentSeconds: -1}
+	v := Verdict{
+		State:               Unknown,
+		AtLeast:             true,
+		LossSeconds:         -1,
+		LossRecords:         -1,
+		LossBytes:           -1,
+		GroupsBackSeconds:   -1,
+		SourceSilentSeconds: -1,
+	}
 	v.setHeadline(IsUnknown, "Not known", why, Step{})
 	return v
 }

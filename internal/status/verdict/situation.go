@@ -99,7 +99,9 @@ func (j *mirrorTotals) decide(findings Findings, recentlyStarted bool) {
 		j.serious = others
 		j.describeFailedOver(failover)
 	case c.measured == 0 && (len(j.serious) > 0 || len(blockers) == 0):
-		j.setHeadline(IsNotReady, "Failing over", titles(others), Step{Text: "Wait, unless the first problem below says that nothing has moved."})
+		j.setHeadline(IsNotReady, "Failing over", titles(others), Step{
+			Text: "Wait, unless the first problem below says that nothing has moved.",
+		})
 	case len(gone) > 0:
 		j.State = SourceGone
 		if c.Front {
@@ -303,7 +305,8 @@ func (v *Verdict) applySites(s *SiteFacts, all []Trouble) {
 	case uncopied && s.WavesElsewhere:
 		v.setHeadline(IsGone, capitalise(titles(own)), "it has the clients of some waves, and nothing is copied", Step{v.Advice, v.Command})
 	case uncopied:
-		v.setHeadline(IsNotReady, notReady, titles(v.serious)+"; the clients are on "+s.From+", and nothing is copied", Step{Text: mendFirst})
+		v.setHeadline(IsNotReady, notReady,
+			titles(v.serious)+"; the clients are on "+s.From+", and nothing is copied", Step{Text: mendFirst})
 	case len(refused) > 0:
 		v.describeRefused(s, ready)
 	case len(own) > 0:

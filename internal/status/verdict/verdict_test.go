@@ -105,7 +105,9 @@ func TestWords(t *testing.T) {
 		})
 	}
 	check("well", Ready, well+"go back at most 0.9 s", func(*world) {})
-	check("groups off", Ready, well+"are not mirrored", func(w *world) { w.a.Groups, w.b.Groups = GroupSync{Off: true}, GroupSync{Off: true} })
+	check("groups off", Ready, well+"are not mirrored", func(w *world) {
+		w.a.Groups, w.b.Groups = GroupSync{Off: true}, GroupSync{Off: true}
+	})
 	check("groups unknown", NotNow, "Not ready to fail over: group offsets not in step"+cost+"0.4 s of writes",
 		func(w *world) { w.b.Groups = GroupSync{} })
 	check("failed", NotNow, "Not ready to fail over: 4 partitions FAILED"+cost+"0.4 s of writes", func(w *world) {
@@ -219,7 +221,10 @@ func TestAFrontIsSwitched(t *testing.T) {
 func TestOnlyAnUnfinishedDetachNeedsAttention(t *testing.T) {
 	var c LedgerCounts
 	for _, step := range []ledger.DetachStep{ledger.Detached, ledger.Rewriting} {
-		c.Count(PartitionFacts{Detach: step, Partition: &ledger.Partition{Topic: string(step), Record: &ledger.PartitionState{State: epoch.StateStopped}}})
+		c.Count(PartitionFacts{
+			Detach:    step,
+			Partition: &ledger.Partition{Topic: string(step), Record: &ledger.PartitionState{State: epoch.StateStopped}},
+		})
 	}
 	require.Equal(t, map[string]int{"DETACHED": 1, "REWRITING": 1}, c.states)
 	require.Len(t, c.Findings, 1)

@@ -265,9 +265,10 @@ func (a *switchFailover) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return a.awaitPartitions(ctx, "has not caught up", func() *ledger.Partition { return nil }, func(p *ledger.Partition, obeyed bool) bool {
-		return obeyed || a.reachedEnd(p)
-	})
+	return a.awaitPartitions(ctx, "has not caught up", func() *ledger.Partition { return nil },
+		func(p *ledger.Partition, obeyed bool) bool {
+			return obeyed || a.reachedEnd(p)
+		})
 }
 
 // reachedEnd reports whether a partition is known to be copied up to the source's high watermark. The step "catch up" needs this test,

@@ -125,7 +125,14 @@ func (s *switchLeader) runClusterGates(ctx context.Context, r request, p *switch
 
 // summariseGates combines the gates' results into the result of the whole check. m may be nil if a gate refuses the switch.
 func (s *switchLeader) summariseGates(r request, m *switchover.Mirror, st ledger.Switch, gates []switchover.Gate) *switchover.Check {
-	c := &switchover.Check{Mirror: r.Mirror, State: st.State(), Back: r.To != s.Cluster, Direction: s.Direction(), At: time.Now().UTC(), Gates: gates}
+	c := &switchover.Check{
+		Mirror:    r.Mirror,
+		State:     st.State(),
+		Back:      r.To != s.Cluster,
+		Direction: s.Direction(),
+		At:        time.Now().UTC(),
+		Gates:     gates,
+	}
 	for i := range gates {
 		// Refuse the switch if copying the backlog at its measured rate takes longer than --max-pause. The other parts of the estimated
 		// pause are rounded up, so they can't prove that the pause would be too long.

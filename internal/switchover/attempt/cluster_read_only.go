@@ -76,8 +76,9 @@ const (
 
 func (o readOnlySource) gates(ctx context.Context, r request, p *switchPlan) []switchover.Gate {
 	if r.To == o.s.Cluster {
-		return append(o.s.mirrorGates(ctx, p.m), switchover.Warn(switchBackGate, "the way back works only until the first write to the destination",
-			"to go back later, "+mirrorBackRemedy))
+		return append(o.s.mirrorGates(ctx, p.m),
+			switchover.Warn(switchBackGate, "the way back works only until the first write to the destination",
+				"to go back later, "+mirrorBackRemedy))
 	}
 	return o.switchBackGates(ctx, p, func() []switchover.Gate { return o.s.unmirroredBackGates(ctx, r, p.m) })
 }

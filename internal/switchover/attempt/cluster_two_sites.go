@@ -55,7 +55,8 @@ func (o otherSite) needsLostSwitch(mirror string) bool { return o.s.HasOwnState(
 
 func (o otherSite) stateObstacle(mirror string) *switchover.Gate {
 	if !o.s.States(mirror).Agreed(o.other.Cluster) {
-		g := switchover.RefuseEvenForced("state", string(sites.Undecided), problem.Say("look at %s, then run it again", problem.Run("status")))
+		g := switchover.RefuseEvenForced("state", string(sites.Undecided),
+			problem.Say("look at %s, then run it again", problem.Run("status")))
 		g.Transient = true // The obstacle will clear soon, because any instance copies a switch's final state into the other ledger.
 		return &g
 	}
@@ -187,7 +188,12 @@ func (otherSite) epochRaise(ctx context.Context, a *attempt) int32 {
 //
 // seq is the sequence number of the switch state in which the other topics were failed over. If fromLost is false, storeReturnEnds only
 // removes the log ends that an earlier return has stored.
-func (s *switchLeader) storeReturnEnds(ctx context.Context, m *switchover.Mirror, seq int64, fromLost bool) (warnings []string, behind bool) {
+func (s *switchLeader) storeReturnEnds(
+	ctx context.Context,
+	m *switchover.Mirror,
+	seq int64,
+	fromLost bool,
+) (warnings []string, behind bool) {
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
 	var here ends.Snapshot

@@ -182,7 +182,12 @@ func (a *switchFailover) afterFailover(was *ledger.Partition) *ledger.Partition 
 // judgeCompleteness combines a reading of the source with the state of the copies, passes both to completeness.Judge, and stores the result
 // in a.found.
 func (a *switchFailover) judgeCompleteness(ctx context.Context, c sourceReading) {
-	e := completeness.Evidence{Listed: c.freshList, MayHideTopics: !c.unlisted.exhaustive, Topics: c.topics, Hidden: a.endsReader.countUnlisted(c.all, a.s.View)}
+	e := completeness.Evidence{
+		Listed:        c.freshList,
+		MayHideTopics: !c.unlisted.exhaustive,
+		Topics:        c.topics,
+		Hidden:        a.endsReader.countUnlisted(c.all, a.s.View),
+	}
 	grown := map[partkey.Key]int64{}
 	for i := range e.Topics {
 		if t := &e.Topics[i]; t.Disposition == completeness.Moves || a.moving[t.Name] != nil {
@@ -236,7 +241,13 @@ func (a *switchFailover) topicEvidence(name string, c sourceReading, grown map[p
 
 // copyOf describes the copy of a partition for completeness.Judge. The partition must be STOPPED, or have caught up with the source.
 func copyOf(view *ledger.View, p *ledger.Partition, oldest completeness.Oldest) completeness.Copy {
-	c := completeness.Copy{Exists: true, End: p.Position(), Torn: p.Record.Lacks, Oldest: oldest, SkipsOldest: beginnote.Of(view, p.Record) > 0}
+	c := completeness.Copy{
+		Exists:      true,
+		End:         p.Position(),
+		Torn:        p.Record.Lacks,
+		Oldest:      oldest,
+		SkipsOldest: beginnote.Of(view, p.Record) > 0,
+	}
 	left := p.Record.Left
 	if left == nil || !p.Stopped() {
 		return c

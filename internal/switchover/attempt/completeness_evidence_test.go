@@ -67,7 +67,11 @@ func TestW39AnUncomparedCopyMustHaveLostNothing(t *testing.T) {
 		oldest := func(copyBegins int64) completeness.Oldest {
 			record := *r.partition().Record
 			record.Log.Start = copyBegins
-			a := &switchFailover{s: r.other.switchLeader, m: m, moving: map[string][]*ledger.Partition{testTopic: {{Topic: testTopic, Record: &record}}}}
+			a := &switchFailover{
+				s:      r.other.switchLeader,
+				m:      m,
+				moving: map[string][]*ledger.Partition{testTopic: {{Topic: testTopic, Record: &record}}},
+			}
 			return a.oldestAfterDecision(t.Context())(k)
 		}
 		trim := func(adm *kadm.Client) {

@@ -93,7 +93,11 @@ func (a *topicSettings) differingConfigs(b *topicSettings) (keys []string) {
 	return keys
 }
 
-func readTopicSettings(ctx context.Context, cl *kgo.Client, wanted func(topic string, internal bool) bool) (map[string]*topicSettings, error) {
+func readTopicSettings(
+	ctx context.Context,
+	cl *kgo.Client,
+	wanted func(topic string, internal bool) bool,
+) (map[string]*topicSettings, error) {
 	_, topics, err := ends.Topics(ctx, cl, wanted)
 	if len(topics) == 0 {
 		return nil, err

@@ -120,7 +120,11 @@ func (a *attempt) openTransactions(
 
 // describeTransactions describes the clients' transactional ids that are in one of the given states, or all ids if no state is given. The
 // result supported is false for brokers before Kafka 3.0, and after an error.
-func describeTransactions(ctx context.Context, cl *kgo.Client, states ...string) (all kadm.DescribedTransactions, supported bool, err error) {
+func describeTransactions(
+	ctx context.Context,
+	cl *kgo.Client,
+	states ...string,
+) (all kadm.DescribedTransactions, supported bool, err error) {
 	versions, err := ask.Versions().RequestWith(ctx, cl)
 	isListTransactions := func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == kmsg.ListTransactions.Int16() }
 	if err != nil || !slices.ContainsFunc(versions.ApiKeys, isListTransactions) {

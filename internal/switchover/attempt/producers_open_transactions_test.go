@@ -58,7 +58,10 @@ func TestW18SwitchWaitsForACommit(t *testing.T) {
 		r.settled(epoch.SideSource)
 
 		r.other.begin(switchover.Request{})
-		r.eventually("the switch waits", func() bool { report, _ = r.other.report(testMirror); return report.CurrentStep == "transactions" })
+		r.eventually("the switch waits", func() bool {
+			report, _ = r.other.report(testMirror)
+			return report.CurrentStep == "transactions"
+		})
 		require.NoError(t, sink.EndTransaction(t.Context(), kgo.TryCommit))
 		report = r.other.ended(switchover.Switched)
 		require.Contains(t, report.Data, "Nothing is missing")

@@ -37,5 +37,6 @@ func TestALossHasATimeOrSaysWhatToGoBy(t *testing.T) {
 func TestALossBeginsNoLaterThanTheLastListOfTopics(t *testing.T) {
 	t.Parallel()
 	parts := []*ledger.Partition{{Topic: "t", Record: &ledger.PartitionState{Left: &ledger.Left{Heard: time.Unix(9, 0)}}}}
-	require.Equal(t, "Records that the source acknowledged after 1970-01-01 00:00:07.000 UTC may be missing.", lossText(parts, time.Unix(7, 0)))
+	require.Equal(t, "Records that the source acknowledged after 1970-01-01 00:00:07.000 UTC may be missing.",
+		lossText(parts, time.Unix(7, 0)))
 }

@@ -49,7 +49,8 @@ func (a *switchFailover) result(failed error) failoverResult {
 		summary += " at the last record."
 	}
 	if a.writableAfter > timing.FailoverWait {
-		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.", a.writableAfter.Round(100*time.Millisecond))
+		rest += fmt.Sprintf(" The last busy partition took writes %v after the clients had moved.",
+			a.writableAfter.Round(100*time.Millisecond))
 	}
 	got.Data = summary + assurance + rest
 	got.Facts = summary + rest

@@ -65,8 +65,14 @@ func New(halves [2]*routing.Service, o front.Options) *Service {
 	s := &Service{ClusterPair: halves[sites.Second].ClusterPair}
 	lead := func(h *routing.Service) *switchLeader {
 		l := &switchLeader{
-			Service: h, leaders: &s.leaders, fronts: s.Fronts, attempts: make(chan *attempt),
-			newestAttempts: map[string]*attempt{}, checks: map[string]cachedCheck{}, bypassWatches: map[string]*bypassWatch{}, unlisted: map[string]unlistedTopics{},
+			Service:        h,
+			leaders:        &s.leaders,
+			fronts:         s.Fronts,
+			attempts:       make(chan *attempt),
+			newestAttempts: map[string]*attempt{},
+			checks:         map[string]cachedCheck{},
+			bypassWatches:  map[string]*bypassWatch{},
+			unlisted:       map[string]unlistedTopics{},
 		}
 		if o.Passed != nil {
 			l.counter = bypass.NewCounter(h.ClusterPart, o.Passed)

@@ -108,7 +108,8 @@ func (readOnlySource) completeCopy(ctx context.Context, a *attempt, _ *endsReade
 			return fmt.Errorf("topic %s has been written here meanwhile", switchover.FirstFew(l.written))
 		}
 		if len(l.unmirrored) > 0 { // the gates have not seen topics that were written after the check
-			err := got.failUnlessForced(a.req.Force, problem.Say("the records of topic %s exist only here", switchover.FirstFew(l.unmirrored)))
+			err := got.failUnlessForced(a.req.Force,
+				problem.Say("the records of topic %s exist only here", switchover.FirstFew(l.unmirrored)))
 			if err != nil {
 				return err
 			}

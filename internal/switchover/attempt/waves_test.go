@@ -21,7 +21,12 @@ func (r *rig) withWaves() *switchLeader {
 	sel, err := waves.Select(testMirror, wave("early"), wave("late"))
 	require.NoError(r.t, err)
 	o := r.owner.ClusterPart
-	s := newService(o.ID, &switchover.ClusterPart{View: o.View, Writer: o.Writer, Control: o.Control, Logger: o.Logger}, nil).leaders[sites.Second]
+	s := newService(o.ID, &switchover.ClusterPart{
+		View:    o.View,
+		Writer:  o.Writer,
+		Control: o.Control,
+		Logger:  o.Logger,
+	}, nil).leaders[sites.Second]
 	s.Whole = testMirror // as with read_only; no other name in the one ledger may take its state from this mirror
 	mirrors := map[string]*switchover.Mirror{}
 	for _, name := range append(sel.Waves(), testMirror) {

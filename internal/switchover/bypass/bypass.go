@@ -232,7 +232,13 @@ func (r logEnds) growthSince(was logEnds) (grown map[string][]offsetRange, all b
 
 // findWriters adds to c.writers the topics that have received more records from producers than the fronts have passed on. It examines only
 // the topics that have grown by more offsets than the instances counted between the counts before and after.
-func (c *comparison) findWriters(ctx context.Context, cluster Cluster, before, after Counts, topics *ask.Snapshot, grown map[string][]offsetRange) {
+func (c *comparison) findWriters(
+	ctx context.Context,
+	cluster Cluster,
+	before, after Counts,
+	topics *ask.Snapshot,
+	grown map[string][]offsetRange,
+) {
 	ctx, cancel := context.WithTimeout(ctx, readLimit)
 	defer cancel()
 	logs := newRecordCounter(cluster.Client, topics)

@@ -93,8 +93,9 @@ func TestOnlyRecordsThatNoFrontHasPassedOnAreBlamed(t *testing.T) {
 			says: "not known whether somebody writes to topic orders past the front, because instance b has not told",
 		},
 		"an older release without clients": {
-			before: func(r *rig) { r.counts["b"] = nil }, then: func(r *rig) { r.write(2); r.count("a", orders, ledger.RecordCount{Offsets: 2}) },
-			says: well,
+			before: func(r *rig) { r.counts["b"] = nil },
+			then:   func(r *rig) { r.write(2); r.count("a", orders, ledger.RecordCount{Offsets: 2}) },
+			says:   well,
 		},
 		"writes under way": {before: func(r *rig) { r.counts["b"].Unsettled.Add(ledger.HashTopic(orders)) }, then: two, says: slowBrokers},
 		"an old format":    {then: func(r *rig) { r.write(2); r.count("a", orders, ledger.RecordCount{Uncounted: 1}) }, says: oldFormat},

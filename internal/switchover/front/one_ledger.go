@@ -113,7 +113,13 @@ func (s *Service) OpenWithoutLedger(ctx context.Context, r switchover.Move) (*sw
 	}
 	s.o.Logger.Warn("the front shows the source without the ledger's word, until that is read", "mirror", r.Mirror, "by", r.By)
 	return &switchover.Report{
-		Mirror: r.Mirror, State: "FREE", Back: true, Direction: s.second.Direction(), By: r.By, At: time.Now().UTC(), Outcome: switchover.Switched,
+		Mirror:    r.Mirror,
+		State:     "FREE",
+		Back:      true,
+		Direction: s.second.Direction(),
+		By:        r.By,
+		At:        time.Now().UTC(),
+		Outcome:   switchover.Switched,
 		Warnings: []string{
 			"this holds for instance " + s.ID +
 				" alone, until it can read the ledger; restart the clients that have ever been on the destination",

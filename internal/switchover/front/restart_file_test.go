@@ -22,7 +22,11 @@ func TestProofHoldsForTheSameInstanceSoonAfter(t *testing.T) {
 	dir, stays := t.TempDir(), false
 	process := func(id string) *Service {
 		pair := &switchover.ClusterPair{ID: id}
-		pair.Halves[sites.Second] = &switchover.ClusterPart{ClusterPair: pair, Cluster: sites.Second, View: ledger.NewView(ledger.ViewOptions{})}
+		pair.Halves[sites.Second] = &switchover.ClusterPart{
+			ClusterPair: pair,
+			Cluster:     sites.Second,
+			View:        ledger.NewView(ledger.ViewOptions{}),
+		}
 		halves := routing.New(pair, routing.Options{Fronts: map[string]switchover.Front{testMirror: struct{ switchover.Front }{}}})
 		return WithOneLedger(halves, Options{Dir: dir, Logger: slog.New(slog.DiscardHandler), StayRegistered: func() { stays = true }})
 	}

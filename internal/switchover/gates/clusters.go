@@ -36,7 +36,8 @@ type cluster struct {
 
 func (s *checker) checkSource(ctx context.Context, f *findings) {
 	if err := s.probeCluster(ctx, s.src, f); err != nil {
-		f.refuseEvenForced(err.Error(), f.suggestCheck()+"; if the source is gone for good, fail over with "+s.command(f, "switch --source-lost"))
+		f.refuseEvenForced(err.Error(),
+			f.suggestCheck()+"; if the source is gone for good, fail over with "+s.command(f, "switch --source-lost"))
 		return
 	}
 	for _, p := range s.parts {

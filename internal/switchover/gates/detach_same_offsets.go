@@ -47,7 +47,8 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 		case lead < 0:
 			behind = append(behind, p.Topic)
 			if note != nil && note.NoRecopyReason != "" {
-				kept = "; Lockstep doesn't do that by itself for " + partitionName(p.Topic, p.Partition) + ", because " + note.NoRecopyReason
+				kept = "; Lockstep doesn't do that by itself for " +
+					partitionName(p.Topic, p.Partition) + ", because " + note.NoRecopyReason
 			}
 		case note.LowOnRoom(lead):
 			lowOnRoom = append(lowOnRoom, p.Topic)
@@ -79,7 +80,8 @@ func SameOffsets(view *ledger.View, mirror string) switchover.Gate {
 			f.commands.Sprintf("copy each again, as with %s", problem.Run("recopy --topic", slices.Min(unfilled))))
 	}
 	if len(lowOnRoom) > 0 {
-		f.warn(someWithVerb("topic", lowOnRoom, "has", "have")+" little room for holes left", "switch soon, because none is used up afterwards")
+		f.warn(someWithVerb("topic", lowOnRoom, "has", "have")+" little room for holes left",
+			"switch soon, because none is used up afterwards")
 	}
 	f.warnOfShiftedOffsets(view, mirror)
 	f.okText = "all topics can be detached without stopping their clients"

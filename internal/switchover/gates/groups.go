@@ -207,7 +207,8 @@ func (s *checker) compareOffsets(ctx context.Context, f *findings, group func(st
 				first, groupreport.RewindCommand(s.Mirror, skipping.groups)))
 	}
 	if err != nil {
-		f.refuse(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err), "ask an instance of the newest release")
+		f.refuse(fmt.Sprintf("it is not known whether groups stand before topics.begin_at (%v)", err),
+			"ask an instance of the newest release")
 	}
 	if len(blocked) > 0 {
 		f.refuse("the destination has members of "+some("group", blocked)+", so it can't take the source's newer offsets",

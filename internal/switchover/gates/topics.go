@@ -152,7 +152,8 @@ func (s *checker) checkPartitions(_ context.Context, f *findings) {
 	})
 	f.okText = fmt.Sprintf("every partition is MIRRORING (%d in all)", all)
 	if len(newPartitions) > 0 {
-		f.okText = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)", plural.Of(len(newPartitions), "new partition"), all)
+		f.okText = fmt.Sprintf("the switch takes in %s; all others are MIRRORING (%d in all)",
+			plural.Of(len(newPartitions), "new partition"), all)
 	}
 
 	// The gate refuses the switch for now if clients would have to wait for too many new partitions. It also refuses if the ledger has no
@@ -333,7 +334,8 @@ func (s *checker) checkLag(ctx context.Context, f *findings) {
 	f.Behind = total
 	f.okText = basis.describe(total)
 	if len(unknown) > 0 {
-		f.refuseForNow("it is not known yet how far the mirror is behind on "+some("partition", unknown), f.waitRemedy(&s.progress, unknown))
+		f.refuseForNow("it is not known yet how far the mirror is behind on "+some("partition", unknown),
+			f.waitRemedy(&s.progress, unknown))
 		return
 	}
 	s.checkBacklog(f, far, keepsUp)

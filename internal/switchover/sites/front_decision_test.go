@@ -33,9 +33,11 @@ func TestAFrontsCourse(t *testing.T) {
 		"armed without a lease":   {oneWay(armed, stale, nil), Decision{Step: epoch.SwitchFenced, By: Second, Seq: 1}},
 		"pointed":                 {oneWay(pointed, well, nil), Decision{At: Second, By: Second, Seq: 4}},
 		"agreed":                  {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{well, well}}), Decision{Seq: 1}},
-		"not listed":              {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{{Ready: true}, well}}), Decision{Shut: Unregistered}},
-		"the other site is lost":  {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{used, stale}}), Decision{Seq: 1}},
-		"back before its link":    {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{well, stale}}), Decision{Shut: CutOff}},
+		"not listed": {
+			Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{{Ready: true}, well}}), Decision{Shut: Unregistered},
+		},
+		"the other site is lost": {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{used, stale}}), Decision{Seq: 1}},
+		"back before its link":   {Decide(Facts{States: agreed, Clusters: [2]ClusterFacts{well, stale}}), Decision{Shut: CutOff}},
 		"claimed": {
 			Decide(Facts{States: claimed, Clusters: [2]ClusterFacts{well, well}}), Decision{
 				Step: epoch.SwitchFenced,
@@ -44,8 +46,10 @@ func TestAFrontsCourse(t *testing.T) {
 				Seq:  claimed[Second].Seq,
 			},
 		},
-		"disputed":                 {Decide(Facts{States: disputed, Clusters: [2]ClusterFacts{well, well}}), Decision{Shut: Disputed}},
-		"a dispute moves no front": {Decide(Facts{States: disputed, Clusters: [2]ClusterFacts{shown, used}}), Decision{Seq: disputed[First].Seq}},
+		"disputed": {Decide(Facts{States: disputed, Clusters: [2]ClusterFacts{well, well}}), Decision{Shut: Disputed}},
+		"a dispute moves no front": {
+			Decide(Facts{States: disputed, Clusters: [2]ClusterFacts{shown, used}}), Decision{Seq: disputed[First].Seq},
+		},
 	} {
 		require.Equal(t, c.want, c.got, name)
 	}

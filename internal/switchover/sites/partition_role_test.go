@@ -24,7 +24,9 @@ func eachPartition(yield func(Partition) bool) {
 			Keep:     int64(next(4)),
 		}
 		p := NewPartition(st, int64(next(5)))
-		p.State, p.Requested, p.Pending = states[next(5)], []epoch.State{"", epoch.StateMirroring, epoch.StateStopped}[next(3)], next(2) == 1
+		p.State, p.Requested, p.Pending = states[next(5)], []epoch.State{
+			"", epoch.StateMirroring, epoch.StateStopped,
+		}[next(3)], next(2) == 1
 		if !yield(p) {
 			return
 		}

@@ -75,14 +75,26 @@ func Clients() []Client {
 			Lacks:   map[Case]string{Share: "the library's own are a preview", Streams: javaOnly, Tools: javaOnly},
 		},
 		{
-			Name: "librdkafka-old", Library: "librdkafka 2.0.2 (confluent-kafka for Python)", Driver: PythonOld, Codecs: allCodecs, Long: true,
-			Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old,
+			Name:    "librdkafka-old",
+			Library: "librdkafka 2.0.2 (confluent-kafka for Python)",
+			Driver:  PythonOld,
+			Codecs:  allCodecs,
+			Long:    true,
+			Cases:   []Case{Produce, Group, Admin, Txn},
+			Lacks:   old,
 		},
 		{
 			Name: "franz-go", Library: "franz-go 1.22.3 (Go)", Driver: Golang, Codecs: allCodecs,
 			Cases: []Case{Produce, Group, Admin, Txn, KIP848, Share}, Lacks: map[Case]string{Streams: javaOnly, Tools: javaOnly},
 		},
-		{Name: "sarama", Library: "sarama 1.61.1 (Go)", Driver: Golang, Codecs: allCodecs, Cases: []Case{Produce, Group, Admin, Txn}, Lacks: old},
+		{
+			Name:    "sarama",
+			Library: "sarama 1.61.1 (Go)",
+			Driver:  Golang,
+			Codecs:  allCodecs,
+			Cases:   []Case{Produce, Group, Admin, Txn},
+			Lacks:   old,
+		},
 		{
 			Name:    "kafka-go",
 			Library: "segmentio/kafka-go 0.4.51 (Go)",
@@ -239,7 +251,8 @@ func pythonCommand(ctx context.Context, requirements string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, err := clients.BuildCached(ctx, "scripts", "", embeddedFiles("python/matrix.py", "python/rdkafka.py", "python/pure.py", "python/aio.py"), nil)
+	dir, err := clients.BuildCached(ctx, "scripts",
+		"", embeddedFiles("python/matrix.py", "python/rdkafka.py", "python/pure.py", "python/aio.py"), nil)
 	return []string{interpreter, filepath.Join(dir, "matrix.py")}, err
 }
 

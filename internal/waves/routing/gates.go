@@ -155,7 +155,11 @@ func (s *Service) orderGates(r switchover.Move) []switchover.Gate {
 	}
 	if len(found) == 0 {
 		return []switchover.Gate{
-			{Name: "order", Level: switchover.OK, Text: "no client is parted from what it writes or reads, " + describeObservation(seen.Since, now)},
+			{
+				Name:  "order",
+				Level: switchover.OK,
+				Text:  "no client is parted from what it writes or reads, " + describeObservation(seen.Since, now),
+			},
 		}
 	}
 	g := switchover.GateOf(found...)
@@ -201,7 +205,8 @@ func (s *Service) unreportedInstances(f siblingIndex, mirror string) (_ []proble
 		return nil, false
 	}
 	return []problem.Problem{{
-		Blocks: true, Cause: "instance " + switchover.FirstFew(slices.Sorted(maps.Keys(ids))) + " has not told what its clients write and read",
+		Blocks: true,
+		Cause:  "instance " + switchover.FirstFew(slices.Sorted(maps.Keys(ids))) + " has not told what its clients write and read",
 		Remedy: "check again in a moment, and upgrade it if it runs an earlier release",
 	}}, starting
 }

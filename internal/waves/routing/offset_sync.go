@@ -36,7 +36,9 @@ func (s *Service) SyncInputOffsets(ctx context.Context, mirror string) {
 		}
 		try, cancel := context.WithTimeout(ctx, time.Minute)
 		e := second.topology(second.siblingIndex(), mirror, nil)
-		places, err := groupmove.ReadSnapshot(try, m.Destination, m.Source, c.Has, func(topic string) bool { return e.Staying(mirror, topic) })
+		places, err := groupmove.ReadSnapshot(try, m.Destination, m.Source, c.Has, func(topic string) bool {
+			return e.Staying(mirror, topic)
+		})
 		if err == nil && len(places.All()) > 0 && !reflect.DeepEqual(places, carried) {
 			err = s.awaitOutput(try, mirror)
 			if err == nil {

@@ -133,7 +133,9 @@ func (s *Service) readGroupTopics(ctx context.Context, mirror string, e *waves.T
 	}
 	ctx, cancel := context.WithTimeout(ctx, switchover.RequestTimeout)
 	defer cancel()
-	offsets, err := groupmove.Committed(ctx, m.Source, s.WithoutMovedGroups(m).Group, func(topic string) bool { return e.Staying("", topic) })
+	offsets, err := groupmove.Committed(ctx, m.Source, s.WithoutMovedGroups(m).Group, func(topic string) bool {
+		return e.Staying("", topic)
+	})
 	found = groupTopics{map[string][]string{}, err, time.Now()}
 	for group, of := range offsets {
 		if group != ledger.Group {

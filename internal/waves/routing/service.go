@@ -49,7 +49,12 @@ type Service struct {
 func New(p *switchover.ClusterPair, o Options) [2]*Service {
 	var byCluster [2]*Service
 	for h := range p.Ledgers {
-		s := &Service{ClusterPart: h, byCluster: &byCluster, groupTopics: map[string]groupTopics{}, claimCache: map[claimCacheKey]time.Time{}}
+		s := &Service{
+			ClusterPart: h,
+			byCluster:   &byCluster,
+			groupTopics: map[string]groupTopics{},
+			claimCache:  map[claimCacheKey]time.Time{},
+		}
 		if h.Cluster == sites.Second {
 			s.o = o
 		}

@@ -95,7 +95,9 @@ func (s *Service) publishNewUses(ctx context.Context, mirror string) error {
 	known := s.published.Load()
 	unpublished := s.ownUses(now)
 	e := s.topology(siblingIndex{}, mirror, nil)
-	unpublished.Uses = slices.DeleteFunc(unpublished.Uses, func(u waves.Use) bool { return e.MirrorOf(u.Client) != mirror || !known.lacks(u) })
+	unpublished.Uses = slices.DeleteFunc(unpublished.Uses, func(u waves.Use) bool {
+		return e.MirrorOf(u.Client) != mirror || !known.lacks(u)
+	})
 	if len(unpublished.Uses) == 0 && now.Sub(unpublished.Missed) > waves.Renewal {
 		return nil
 	}

@@ -18,7 +18,9 @@ func TestAnEndThatWasToldHoldsUntilAStopOrACut(t *testing.T) {
 		change func(*ledger.PartitionState)
 		want   int64
 	}{
-		"an election or another wave's way back raises the epoch": {func(r *ledger.PartitionState) { r.Log.Bump += 1000; r.StateEpoch++ }, 11},
+		"an election or another wave's way back raises the epoch": {
+			func(r *ledger.PartitionState) { r.Log.Bump += 1000; r.StateEpoch++ }, 11,
+		},
 		"a cut":         {func(r *ledger.PartitionState) { r.CutAt++ }, 0},
 		"a stop":        {func(r *ledger.PartitionState) { r.State = epoch.StateStopped }, 0},
 		"another topic": {func(r *ledger.PartitionState) { r.TopicID[0]++ }, 0},

@@ -65,7 +65,12 @@ func (k *Enforcer) watchTopicConfigs(ctx context.Context) {
 }
 
 // rereadConfigs reads the replication configs of topics. A topic that can't be described now keeps its configs from was.
-func rereadConfigs(ctx context.Context, cl *kgo.Client, topics []string, was map[string]replication.Settings) map[string]replication.Settings {
+func rereadConfigs(
+	ctx context.Context,
+	cl *kgo.Client,
+	topics []string,
+	was map[string]replication.Settings,
+) map[string]replication.Settings {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	// The error is ignored, because the status reports any topic that was never described.

@@ -114,8 +114,13 @@ type localConfig struct {
 // New returns an Enforcer without zero_loss settings.
 func New(o Options) *Enforcer {
 	k := &Enforcer{
-		o: o, compareWake: make(chan struct{}, 1), released: zeroloss.Offsets{}, knownFronts: map[string]bool{}, waits: map[partkey.Key]*partitionWait{},
-		compareRequests: map[partkey.Key]bool{}, compareRequestsAt: new(atomic.Int64),
+		o:                 o,
+		compareWake:       make(chan struct{}, 1),
+		released:          zeroloss.Offsets{},
+		knownFronts:       map[string]bool{},
+		waits:             map[partkey.Key]*partitionWait{},
+		compareRequests:   map[partkey.Key]bool{},
+		compareRequestsAt: new(atomic.Int64),
 	}
 	k.overdue = overdue.New()
 	k.ownNoteID = k.noteID(o.ID)
@@ -134,7 +139,9 @@ func (k *Enforcer) newProcess() { k.process.Store(new(rand.Text()[:13] + zerolos
 // SetSettings passes in the zero_loss settings of this instance's configuration, and the digests of the mirror's configuration. The
 // settings come into force when all instances have the same ones.
 func (k *Enforcer) SetSettings(t zeroloss.Settings, digest map[string]string) {
-	k.config.Store(&localConfig{t, zeroloss.Select(t), digest, zeroloss.NewLedgerSettings(zeroloss.Lift{Claim: math.MaxInt64, Auto: math.MaxInt64}, t)})
+	k.config.Store(&localConfig{
+		t, zeroloss.Select(t), digest, zeroloss.NewLedgerSettings(zeroloss.Lift{Claim: math.MaxInt64, Auto: math.MaxInt64}, t),
+	})
 }
 
 // Journal returns the zero-loss journal, for use by the mirror into the destination. The journal's topic is read only while the Enforcer is
@@ -188,7 +195,13 @@ func (k *Enforcer) ledgerSettings() *zeroloss.LedgerSettings {
 }
 
 func (k *Enforcer) frontState(s *zeroloss.State) zeroloss.FrontState {
-	return zeroloss.FrontState{ID: k.o.ID, Process: *k.process.Load(), Journal: s, LedgerSettings: k.ledgerSettings(), Lift: k.storedLifts()}
+	return zeroloss.FrontState{
+		ID:             k.o.ID,
+		Process:        *k.process.Load(),
+		Journal:        s,
+		LedgerSettings: k.ledgerSettings(),
+		Lift:           k.storedLifts(),
+	}
 }
 
 // clientsLeaving reports whether all clients have left the source, or whether a `switch --lost` is moving them away. In the second case,
@@ -244,7 +257,8 @@ func (k *Enforcer) Run(ctx context.Context) (err error) {
 			err = k.journal.Run(during)
 		})
 		for _, f := range []func(context.Context){
-			k.sendCompareRequests, k.lookUpNames, k.maintainJournal, k.maintainTransactions, k.watchTopicConfigs, k.publishOverdue, k.followOverdue,
+			k.sendCompareRequests, k.lookUpNames, k.maintainJournal, k.maintainTransactions,
+			k.watchTopicConfigs, k.publishOverdue, k.followOverdue,
 			k.maintainBound, k.followBounds, k.syncJournal, k.syncLedger,
 		} {
 			wg.Go(func() { f(during) })

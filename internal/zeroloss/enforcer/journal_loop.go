@@ -226,7 +226,9 @@ func (u *journalUpkeep) dropMovedTopics(ctx context.Context) error {
 	var topics []string
 	if u.bothHaveClients() {
 		u.withPlanner(func(known zeroloss.UpkeepPlanner) {
-			topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), func(topic string) bool { return !u.movedToDestination(topic) })
+			topics = slices.DeleteFunc(slices.Collect(maps.Keys(known.Journal.Parts)), func(topic string) bool {
+				return !u.movedToDestination(topic)
+			})
 		})
 	}
 	if len(topics) == 0 {

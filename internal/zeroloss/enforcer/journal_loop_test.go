@@ -26,8 +26,13 @@ func TestTheJournalKeepsWhatACurrentViewHas(t *testing.T) {
 		other := fakekafka.Client(t, cluster, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		require.NoError(t, ledger.EnsureTopic(ctx, kadm.NewClient(other), 0))
 		for key, entry := range map[string]interface{ Encode() ([]byte, error) }{
-			ledger.PartitionKey("copied", 0): &ledger.PartitionState{Mirror: "m", Topic: "copied", State: epoch.StateLogAlignment, StateEpoch: 1},
-			ledger.InstanceKey("back"):       &ledger.Instance{ID: "back", Lease: time.Now().Add(time.Hour)},
+			ledger.PartitionKey("copied", 0): &ledger.PartitionState{
+				Mirror:     "m",
+				Topic:      "copied",
+				State:      epoch.StateLogAlignment,
+				StateEpoch: 1,
+			},
+			ledger.InstanceKey("back"): &ledger.Instance{ID: "back", Lease: time.Now().Add(time.Hour)},
 		} {
 			k, err := ledger.ParseKey([]byte(key))
 			require.NoError(t, err)

@@ -16,6 +16,8 @@ func TestZ17MarksOfAnEarlierStayAreNoEnd(t *testing.T) {
 	require.False(t, predatesFailover(zeroloss.VisibleEnd{Safe: 100, Stable: 100}, stopped))
 	require.True(t, predatesFailover(zeroloss.VisibleEnd{Safe: 100, Stable: 90}, stopped))
 	for _, state := range []epoch.State{epoch.StateMirroring, epoch.StateStopping} {
-		require.True(t, predatesFailover(zeroloss.VisibleEnd{Safe: 25, Stable: 25}, &ledger.Partition{Record: &ledger.PartitionState{State: state}}), state)
+		require.True(t, predatesFailover(zeroloss.VisibleEnd{Safe: 25, Stable: 25}, &ledger.Partition{
+			Record: &ledger.PartitionState{State: state},
+		}), state)
 	}
 }

@@ -123,7 +123,8 @@ func reportText(r *zeroloss.Report, sourceReadAt time.Time, uncovered string) st
 	}
 	if len(r.Undecided) > 0 {
 		sentences = append(sentences,
-			"But transactions whose markers have not reached "+listNames(r.Undecided)+" are absent there, even if their commit was acknowledged")
+			"But transactions whose markers have not reached "+listNames(r.Undecided)+
+				" are absent there, even if their commit was acknowledged")
 	}
 	for unknown := slices.Clone(r.Unknown); len(unknown) > 0; {
 		var names []string

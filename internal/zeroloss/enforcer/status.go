@@ -18,7 +18,11 @@ import (
 
 func (k *Enforcer) ledgerFacts() zeroloss.LedgerFacts {
 	_, err := liftNote.Shared(k.o.Source, k.o.Mirror)
-	o := zeroloss.LedgerFacts{Lift: k.storedLifts(), Registered: k.registered(), LiftUnreadable: err != nil || k.o.Source.Switch(k.o.Mirror).Err != nil}
+	o := zeroloss.LedgerFacts{
+		Lift:           k.storedLifts(),
+		Registered:     k.registered(),
+		LiftUnreadable: err != nil || k.o.Source.Switch(k.o.Mirror).Err != nil,
+	}
 	earlier := k.earlierReleases()
 	k.journal.Read(func(s *zeroloss.State) { o.WithoutAcks1Hold = s.FrontWithoutAcks1Hold(earlier) })
 	return o
@@ -131,7 +135,8 @@ func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 		}
 	}
 	if err := k.journal.Err(); err != nil && holds {
-		troubles.Add("", "", k.waitingTrouble("writes to protected topics wait", "the journal on the destination can't be read: "+err.Error()))
+		troubles.Add("", "", k.waitingTrouble("writes to protected topics wait", "the journal on the destination can't be read: "+
+			err.Error()))
 	} else if len(z.Topics) == 0 && !k.bothHaveClients() {
 		t := verdict.Trouble{
 			Kind:    verdict.KindUnprotected,
@@ -146,7 +151,8 @@ func (k *Enforcer) Status() (*verdict.ZeroLoss, []verdict.Trouble) {
 	}
 	z.Text = summary(protected, len(z.Topics))
 	if sourceUnreadable && len(protected) > 0 {
-		z.Text = "Zero loss: " + plural.Of(len(protected), "topic") + " protected (" + listNames(protected) + ")" + unlessLifted(sourceReadAt) + "."
+		z.Text = "Zero loss: " + plural.Of(len(protected), "topic") + " protected (" +
+			listNames(protected) + ")" + unlessLifted(sourceReadAt) + "."
 	}
 	if k.bothHaveClients() {
 		z.Text = strings.Replace(z.Text, ":", " on the source:", 1)

@@ -104,7 +104,8 @@ func txnReportText(r *zeroloss.Report, sourceReadAt time.Time, except string) st
 		for i, g := range t.Groups {
 			groups[i] = problem.Name(g, 200)
 		}
-		return "Transactions are not exact, because group " + listNames(groups) + " lacks the offsets of its last one, and may repeat output"
+		return "Transactions are not exact, because group " + listNames(groups) +
+			" lacks the offsets of its last one, and may repeat output"
 	case !t.Whole:
 		return "Transactions may be torn, because " + causeText(zeroloss.TopicProtection{Cause: t.Cause, Front: t.Front})
 	}

@@ -138,7 +138,9 @@ func TestGarbageIsSkippedAndALaterFormatIsNot(t *testing.T) {
 func FuzzRecord(f *testing.F) {
 	seed, err := record{
 		Entries: []zeroloss.Entry{
-			claim(), mark(5), {Activation: &zeroloss.Activation{Settings: zeroloss.Settings{Topics: []string{"("}}, Behind: map[string]int32{"a": 2}}},
+			claim(), mark(5), {
+				Activation: &zeroloss.Activation{Settings: zeroloss.Settings{Topics: []string{"("}}, Behind: map[string]int32{"a": 2}},
+			},
 		},
 	}.encode()
 	require.NoError(f, err)

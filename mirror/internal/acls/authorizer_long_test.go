@@ -199,7 +199,9 @@ func TestTheSuggestedCommandsChangeExactlyTheirACL(t *testing.T) {
 	b := startBroker(t, map[string]string{})
 	java, err := testkafka.Java(t.Context(), testkafka.DefaultVersion, t.TempDir())
 	require.NoError(t, err)
-	words := GainReporter{Tool: problem.Tool("java", java...).With("org.apache.kafka.tools.AclCommand", "--bootstrap-server", b.Bootstrap())}
+	words := GainReporter{
+		Tool: problem.Tool("java", java...).With("org.apache.kafka.tools.AclCommand", "--bootstrap-server", b.Bootstrap()),
+	}
 	run := func(action string, r ledger.ACL) {
 		command := words.command(action, r)
 		said, err := exec.CommandContext(t.Context(), "bash", "-c", command.String()).CombinedOutput()

@@ -122,10 +122,19 @@ func (c *comparison) unlistedUsers() (all []movingUser) {
 		default:
 			// If Lockstep has no login, it shares its principal with all clients without a login. Lockstep needs that principal's rights,
 			// so the principal is treated as excluded.
-			m := movingUser{froms: []string{p}, tos: []string{p}, excluded: c.Excluded(cmp.Or(p, principals.User+sampleSuffix)) || c.isLockstep(p)}
+			m := movingUser{
+				froms:    []string{p},
+				tos:      []string{p},
+				excluded: c.Excluded(cmp.Or(p, principals.User+sampleSuffix)) || c.isLockstep(p),
+			}
 			all = append(all, m)
 			if differing != "" {
-				all = append(all, movingUser{froms: m.froms, tos: []string{unknownPrincipal}, guess: &Guess{Key: differing}, excluded: m.excluded})
+				all = append(all, movingUser{
+					froms:    m.froms,
+					tos:      []string{unknownPrincipal},
+					guess:    &Guess{Key: differing},
+					excluded: m.excluded,
+				})
 			}
 		}
 	}

@@ -80,7 +80,13 @@ type WalkEnd struct {
 //
 // Walk skips aborted batches and control batches, as a read_committed consumer does (Kafka's CompletedFetch). It also skips empty batches.
 // Adjacent skipped batches with the same leader epoch are emitted as one chunk without a batch.
-func Walk(st *Cursor, requestEpoch int32, records []byte, aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction, emit func(Chunk)) WalkEnd {
+func Walk(
+	st *Cursor,
+	requestEpoch int32,
+	records []byte,
+	aborted []kmsg.FetchResponseTopicPartitionAbortedTransaction,
+	emit func(Chunk),
+) WalkEnd {
 	ab := protocol.NewAbortedTxns(aborted)
 	responseSize := len(records)
 	var skip Chunk // the skipped range that is not yet emitted; Base is negative if there is none

@@ -232,7 +232,8 @@ func splitResponse(resp kmsg.Response, each func(about partitionRef, good bool, 
 		for _, t := range r.Topics {
 			for i, p := range t.Partitions {
 				one := []kmsg.OffsetForLeaderEpochResponseTopic{{Topic: t.Topic, Partitions: t.Partitions[i : i+1]}}
-				each(partitionRef{topic: t.Topic, partition: p.Partition}, p.ErrorCode == 0, &kmsg.OffsetForLeaderEpochResponse{Topics: one})
+				each(partitionRef{topic: t.Topic, partition: p.Partition},
+					p.ErrorCode == 0, &kmsg.OffsetForLeaderEpochResponse{Topics: one})
 			}
 		}
 	case *kmsg.FetchResponse:

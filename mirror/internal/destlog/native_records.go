@@ -78,10 +78,11 @@ func (d *Reader) ReadFailoverEnd(
 	if i := l.SpanAtP(read.PEnd - 1); i >= 0 && l.Spans[i].Kind == epoch.Mirrored && read.Recovered.LivePEnd == read.PEnd {
 		o.Last = l.Spans[i].PEpoch // The last batch is visible, so its leader epoch is stored in the offset mapping.
 	} else {
-		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition), max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
-			o.Last = b.PartitionLeaderEpoch()
-			return nil
-		})
+		err := conns.ReadBatches(ctx, c, dst.Target(d.Topic, d.Partition),
+			max(read.PEnd-1, start), read.PEnd, func(b protocol.Batch) error {
+				o.Last = b.PartitionLeaderEpoch()
+				return nil
+			})
 		if err != nil {
 			return nil, err
 		}

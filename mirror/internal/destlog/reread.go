@@ -153,7 +153,13 @@ func (d *Reader) findAnchor(
 }
 
 // readTail runs an [epoch.Recovery], and feeds it the batches that it requests from the log.
-func (d *Reader) readTail(ctx context.Context, c conns.Broker, l *epoch.Log, dst conns.Leader, in epoch.RecoverInput) (RereadResult, error) {
+func (d *Reader) readTail(
+	ctx context.Context,
+	c conns.Broker,
+	l *epoch.Log,
+	dst conns.Leader,
+	in epoch.RecoverInput,
+) (RereadResult, error) {
 	rec := l.Recover(in)
 	var renumbered protocol.Batch // the last renumbered batch that may be visible
 	ts, markers := int64(-1), 0

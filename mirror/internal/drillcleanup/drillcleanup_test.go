@@ -53,7 +53,11 @@ func TestASilentDrillIsRemovedAndForgotten(t *testing.T) {
 	destination := s.Destination
 	for _, d := range []ledger.Drill{dead, alive} {
 		require.NoError(t, writer.PutNotes(ctx, ledger.DrillNote.New(d.ID, d)))
-		require.NoError(t, writer.PutNotes(ctx, &ledger.Note{Subject: "any", ID: ledger.PartitionKey(d.StandIns()[0], 0), Value: []byte("1")}))
+		require.NoError(t, writer.PutNotes(ctx, &ledger.Note{
+			Subject: "any",
+			ID:      ledger.PartitionKey(d.StandIns()[0], 0),
+			Value:   []byte("1"),
+		}))
 		require.NoError(t, writer.PutTopicConfigs(ctx, d.StandIns()[0], map[string]string{"k": "v"}))
 	}
 	lookUntil := func(done func() bool) {
@@ -119,7 +123,12 @@ func TestAStandInStaysWhileItHasARecord(t *testing.T) {
 	standIn := d.StandIns()[0]
 	s := running(t, standIn)
 	require.NoError(t, s.Writer.Acquire(ctx, ledger.PartitionOf(standIn, 0)))
-	require.NoError(t, s.Writer.Put(ctx, &ledger.PartitionState{Mirror: "dc1", Topic: standIn, State: epoch.StateLogAlignment, StateEpoch: 1}))
+	require.NoError(t, s.Writer.Put(ctx, &ledger.PartitionState{
+		Mirror:     "dc1",
+		Topic:      standIn,
+		State:      epoch.StateLogAlignment,
+		StateEpoch: 1,
+	}))
 	now, err := s.View.Sync(ctx, time.Now())
 	require.NoError(t, err)
 

@@ -93,7 +93,8 @@ func (p *aligning) step(ctx context.Context) error {
 		if step.Pair.None() && !al.Discard && topicRecreated(rec, source, src.ID) {
 			// No failover has stored a point up to which the two logs agree, so the truncation would drop the whole log. But the source
 			// topic was created again, and the old records now exist only on the destination.
-			return fault.NewPermanent(fault.Recreated, "the source topic was deleted and created again: %s", topics.DeletedTopicAdvice(p.topic))
+			return fault.NewPermanent(fault.Recreated, "the source topic was deleted and created again: %s",
+				topics.DeletedTopicAdvice(p.topic))
 		}
 		return p.truncateLog(ctx, al, step, src, dst, prefetched)
 	case epoch.AlignEndTxns:

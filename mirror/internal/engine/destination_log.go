@@ -46,7 +46,12 @@ func (p *Partition) findLastVisible(
 // rewriteStranded appends a second copy of the batches that the destination has acknowledged under an unexpected leader epoch, because such
 // batches are hidden from clients (H31). It returns nil if there is no such batch. It does nothing while a compacted log is being rebuilt,
 // because the old log still has the records.
-func (p *Partition) rewriteStranded(ctx context.Context, k *epochrewrite.Rewriter, rec *ledger.PartitionState, r epochrewrite.LogState) (*epochrewrite.Result, error) {
+func (p *Partition) rewriteStranded(
+	ctx context.Context,
+	k *epochrewrite.Rewriter,
+	rec *ledger.PartitionState,
+	r epochrewrite.LogState,
+) (*epochrewrite.Result, error) {
 	if rec.Shadow != nil {
 		return nil, nil
 	}

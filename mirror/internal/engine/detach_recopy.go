@@ -118,7 +118,10 @@ func (p *Partition) planRecopy(ctx context.Context, src conns.Leader) *ledger.Fi
 	next, err := p.checkRecopyable(ctx, src, *was)
 	if notReplaceable, ok := errors.AsType[fill.NotReplaceableError](err); ok {
 		p.slog.Warn("the log has no room for its holes, and is not copied again without a command", "why", notReplaceable)
-		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{TopicID: was.TopicID, NoRecopyReason: string(notReplaceable)})
+		why := ledger.HolesNote.New(ledger.PartitionKey(p.topic, p.partition), ledger.HoleRecopy{
+			TopicID:        was.TopicID,
+			NoRecopyReason: string(notReplaceable),
+		})
 		err = f.Writer.PutNotes(ctx, why)
 		if err == nil {
 			return nil

@@ -22,8 +22,8 @@
 //     verdict and to the sync of group offsets.
 //
 // Three parts of a partition are separate packages, which don't depend on the states. Package pipeline is the hot path, which copies
-// batches. Package destlog reads the partition's log from the destination. Package epochrewrite writes batches again that the destination has
-// appended under an unexpected leader epoch.
+// batches. Package destlog reads the partition's log from the destination. Package epochrewrite writes batches again that the destination
+// has appended under an unexpected leader epoch.
 //
 // # Goroutines
 //

@@ -254,10 +254,24 @@ func New(o Options) *Engine {
 func (e *Engine) workersConfig() pipeline.Config {
 	t := &e.Tuning
 	c := pipeline.Config{
-		Mirror: e.Mirror, Source: e.Source, Dest: e.Dest, SourcePool: e.src, DestPool: e.dst, SourceEnds: e.ends.src,
-		Spools: e.Spools, Logger: e.Logger, DelaysStart: e.FinalGroupSync != nil,
-		RefreshSource: e.RefreshSource, RefreshDest: e.RefreshDest, SyncConfigs: func() {}, Unclean: e.FollowsUnclean, SplitsTimes: e.SplitsTimes,
-		TxnsNeedRelease: func() bool { return e.Journal != nil && e.Journal.Decides() }, OnTxnsEnded: func(k partkey.Key) { e.Journal.Ended(k) },
+		Mirror:        e.Mirror,
+		Source:        e.Source,
+		Dest:          e.Dest,
+		SourcePool:    e.src,
+		DestPool:      e.dst,
+		SourceEnds:    e.ends.src,
+		Spools:        e.Spools,
+		Logger:        e.Logger,
+		DelaysStart:   e.FinalGroupSync != nil,
+		RefreshSource: e.RefreshSource,
+		RefreshDest:   e.RefreshDest,
+		SyncConfigs:   func() {},
+		Unclean:       e.FollowsUnclean,
+		SplitsTimes:   e.SplitsTimes,
+		TxnsNeedRelease: func() bool {
+			return e.Journal != nil && e.Journal.Decides()
+		},
+		OnTxnsEnded: func(k partkey.Key) { e.Journal.Ended(k) },
 		Tuning: pipeline.Tuning{
 			Acks: t.Acks, FetchMaxBytes: t.FetchMaxBytes, FetchPartitionMaxBytes: t.FetchPartitionMaxBytes,
 			ProduceMaxBytes: t.ProduceMaxBytes, Lanes: t.Lanes, SlowWorkers: t.SlowWorkers,

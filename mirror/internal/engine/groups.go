@@ -61,8 +61,16 @@ func (p *Partition) GroupBounds() (groups.Bounds, groups.Reason) {
 		l := &p.rec.Log
 		v := max(s.VisibleTail.VEnd, min(l.Start, s.VisibleTail.Position))
 		return groups.Bounds{
-			Log: l, Start: l.Start, End: v, Position: max(s.VisibleTail.Position, v), Verified: -1, Rebuild: p.lastRebuild, Refill: remirrored,
-			NextStart: pendingLogStart(s, p.rec.Work()), TopicID: p.rec.SourceTopicID, Replaced: p.sourceRecreated(),
+			Log:       l,
+			Start:     l.Start,
+			End:       v,
+			Position:  max(s.VisibleTail.Position, v),
+			Verified:  -1,
+			Rebuild:   p.lastRebuild,
+			Refill:    remirrored,
+			NextStart: pendingLogStart(s, p.rec.Work()),
+			TopicID:   p.rec.SourceTopicID,
+			Replaced:  p.sourceRecreated(),
 		}, 0
 	}
 	v := max(s.Tail.VEnd, min(p.rec.Work().Start, s.Tail.Position))

@@ -71,7 +71,11 @@ func (p *Partition) put(ctx context.Context, change func(*ledger.PartitionState)
 }
 
 // putWith is like put, but calls store to write the entry.
-func (p *Partition) putWith(ctx context.Context, store func(context.Context, *ledger.PartitionState) error, change func(*ledger.PartitionState)) error {
+func (p *Partition) putWith(
+	ctx context.Context,
+	store func(context.Context, *ledger.PartitionState) error,
+	change func(*ledger.PartitionState),
+) error {
 	p.mu.Lock()
 	if p.hasForeignEntry() {
 		p.mu.Unlock()

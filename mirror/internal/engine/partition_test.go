@@ -125,7 +125,12 @@ func TestLedgersRecordIsNotChanged(t *testing.T) {
 	rec.State = epoch.StateFailed
 	rec.Previous = epoch.StateMirroring
 	rec.Retries = 1
-	p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
+	p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{
+		Topic:  "t",
+		Live:   &ledger.LocalState{},
+		Record: rec,
+		Log:    &rec.Log,
+	}
 	idle := newPartition(p.eng, Spec{Topic: "t", Idle: true})
 	require.True(t, idle.loadState())
 	idle.state.(*failed).retryAt = time.Now()
@@ -141,7 +146,12 @@ func TestEntryWithoutALog(t *testing.T) {
 	for _, st := range []ledger.State{epoch.StateMirroring, epoch.StateULERecovery, epoch.StatePaused, epoch.StateFailed} {
 		p := runningPartition(t)
 		rec := &ledger.PartitionState{Mirror: "m", Topic: "t", State: st, Previous: epoch.StateMirroring, StateEpoch: 1}
-		p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log}
+		p.eng.Store.(*fakeStore).parts[partkey.Of("t", 0)] = &ledger.Partition{
+			Topic:  "t",
+			Live:   &ledger.LocalState{},
+			Record: rec,
+			Log:    &rec.Log,
+		}
 		n := newPartition(p.eng, Spec{Topic: "t"})
 		require.False(t, n.loadState(), st)
 		require.True(t, n.Status().Failed)

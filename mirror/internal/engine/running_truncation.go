@@ -98,7 +98,13 @@ func (p *running) queryTruncation(ctx context.Context, c *kconn.Conn, x *epoch.T
 }
 
 // applyTruncation carries out the decision in step. sourceEpoch is the leader epoch of the source broker that responded.
-func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, step epoch.TruncStep, t destlog.Tail, sourceEpoch int32) error {
+func (p *running) applyTruncation(
+	ctx context.Context,
+	a *pipeline.EndCheck,
+	step epoch.TruncStep,
+	t destlog.Tail,
+	sourceEpoch int32,
+) error {
 	if step.Do != epoch.TruncGoOn {
 		p.pipe.Advance(pipeline.Done{TxnBuffer: pipeline.DropTxnBuffer})
 	}
@@ -110,11 +116,24 @@ func (p *running) applyTruncation(ctx context.Context, a *pipeline.EndCheck, ste
 		// The truncation removes no visible record, so it doesn't count as an unclean leader election. It can occur when compaction has
 		// removed all records of a leader epoch.
 		p.slog.Info("truncated without a record that clients saw", "to", step.T, "position", t.Position)
-		return p.recoverIfPending(a, recoveryRequest{why: "source_cut", force: true, lowerStart: true, hasTruncation: true, truncateAt: step.T})
+		return p.recoverIfPending(a, recoveryRequest{
+			why:           "source_cut",
+			force:         true,
+			lowerStart:    true,
+			hasTruncation: true,
+			truncateAt:    step.T,
+		})
 	case epoch.TruncULE:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): they are hidden here too",
 			"from", step.T, "end", t.VEnd)
-		return p.recoverIfPending(a, recoveryRequest{why: "unclean_election", force: true, ule: true, lowerStart: true, hasTruncation: true, truncateAt: step.T})
+		return p.recoverIfPending(a, recoveryRequest{
+			why:           "unclean_election",
+			force:         true,
+			ule:           true,
+			lowerStart:    true,
+			hasTruncation: true,
+			truncateAt:    step.T,
+		})
 	case epoch.TruncShadow:
 		p.slog.Warn("the source lost records that are mirrored already (an unclean leader election there): "+
 			"they are hidden here too, and the compacted topic is rebuilt",

@@ -42,7 +42,8 @@ func (p *Partition) lossAccepted() bool {
 // massLossError returns the error with which a partition fails when it keeps many records that the source has lost. what describes the
 // loss. first names a command that the operator must run before `recover`, and may be empty.
 func (p *Partition) massLossError(what, first string) error {
-	return fault.NewPermanent(fault.Truncation, "%s. They are kept here, and %s opens them for writes. To follow the source instead, run %s%s",
+	return fault.NewPermanent(fault.Truncation,
+		"%s. They are kept here, and %s opens them for writes. To follow the source instead, run %s%s",
 		ledger.RecordsLost(what), problem.Run("failover --topic", p.topic),
 		first, problem.Run("recover --topic", p.topic, "--discard-local"))
 }

@@ -71,7 +71,10 @@ func (p *Partition) syncState() pipeline.Snapshot {
 	s := p.pipe.Snapshot()
 	if is[running](p.state) && !s.Running {
 		d := p.pipe.Needs().HaltReason
-		p.state = &recovering{Partition: p, request: &recoveryRequest{why: d.Why, force: d.Force, hasTruncation: d.Truncate, truncateAt: d.TruncateAt}}
+		p.state = &recovering{
+			Partition: p,
+			request:   &recoveryRequest{why: d.Why, force: d.Force, hasTruncation: d.Truncate, truncateAt: d.TruncateAt},
+		}
 	}
 	return s
 }

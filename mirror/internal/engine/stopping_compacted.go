@@ -26,7 +26,13 @@ import (
 // the visible records, with their offsets and leader epochs, to the end of the broker's log.
 
 // beginLocalCopy stores in the ledger that the failover begins to append a compacted log's visible records again. The state stays STOPPING.
-func (p *stopping) beginLocalCopy(ctx context.Context, st *epoch.Stop, step epoch.StopStep, rec *ledger.PartitionState, dst conns.Leader) error {
+func (p *stopping) beginLocalCopy(
+	ctx context.Context,
+	st *epoch.Stop,
+	step epoch.StopStep,
+	rec *ledger.PartitionState,
+	dst conns.Leader,
+) error {
 	read := st.Read
 	st.Read = nil
 	self, _ := p.eng.Clusters()
@@ -148,7 +154,13 @@ func withTrailingHole(b epoch.Book, position, pEnd int64, pEpoch int32) (epoch.B
 // resumeLocalCopy prepares to continue a local copy with a new generation number in its batches, so that a delayed write of an earlier try
 // stays hidden. If such a write has already been appended after the record that it duplicates, the copy starts over. Otherwise the hidden
 // record would remain the latest of its key.
-func (p *stopping) resumeLocalCopy(ctx context.Context, c *kconn.Conn, rec *ledger.PartitionState, dst conns.Leader, x *localCopy) (*ledger.PartitionState, error) {
+func (p *stopping) resumeLocalCopy(
+	ctx context.Context,
+	c *kconn.Conn,
+	rec *ledger.PartitionState,
+	dst conns.Leader,
+	x *localCopy,
+) (*ledger.PartitionState, error) {
 	b := epochstate.BookOf(rec, "")
 	work := b.Work()
 	ph, err := p.dest.ReadEnds(ctx, dst, work, destlog.WriteHistory{Unsure: -1}, nil)

@@ -167,7 +167,12 @@ func (x *localCopy) forEachBatch(ctx context.Context, v int64, f func(protocol.B
 
 // visibleBatches returns the visible batches of a Fetch response, as the source would send them, and the broker's offset to read next. For
 // each batch, it stores in openAt whether a transaction is open after the batch.
-func (r *batchRestorer) visibleBatches(records []byte, visible *epoch.Log, from int64, openAt map[int64]bool) (batches []byte, next int64, _ error) {
+func (r *batchRestorer) visibleBatches(
+	records []byte,
+	visible *epoch.Log,
+	from int64,
+	openAt map[int64]bool,
+) (batches []byte, next int64, _ error) {
 	next = from
 	for raw := range txnbuffer.Batches(records) {
 		if raw.NextOffset() <= next {

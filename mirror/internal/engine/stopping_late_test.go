@@ -35,7 +35,14 @@ func TestAStopDoesNotCatchUpAfterItsClientsHaveArrived(t *testing.T) {
 			b.store.switched = ledger.Switch{Switch: c.st}
 			b.store.parts[partkey.Of("t", 0)] = &ledger.Partition{
 				Topic: "t", Live: &ledger.LocalState{}, Record: rec, Log: &rec.Log,
-				Command: &ledger.Command{Mirror: "m", Topic: "t", Seq: 1, Desired: epoch.StateStopped, CatchUp: true, By: ledger.SwitchOrigin(2)},
+				Command: &ledger.Command{
+					Mirror:  "m",
+					Topic:   "t",
+					Seq:     1,
+					Desired: epoch.StateStopped,
+					CatchUp: true,
+					By:      ledger.SwitchOrigin(2),
+				},
 			}
 			b.mirrors(a)
 			time.Sleep(time.Second)

@@ -132,9 +132,12 @@ func (k *Kind) Compare(ctx context.Context, m Mirror) (*Diff, error) {
 	if err != nil {
 		return notCompared(source, err)
 	}
-	f := planInput{src: src.values, ReverseCopies: reverse, unknown: map[string]bool{}, moved: map[string]bool{}, keepsLost: func(gone, all int) bool {
-		return lossnote.MustKeep(m.Notes, m.Name, k.Name, gone, all)
-	}}
+	f := planInput{
+		src: src.values, ReverseCopies: reverse, unknown: map[string]bool{},
+		moved: map[string]bool{}, keepsLost: func(gone, all int) bool {
+			return lossnote.MustKeep(m.Notes, m.Name, k.Name, gone, all)
+		},
+	}
 	var dst readResult
 	if len(f.src)+len(before.Set)+len(f.Copied) > 0 {
 		dst, err = k.readFromDestination(ctx, m.Destination, f.src, before.Set, f.Copied)
@@ -263,7 +266,8 @@ func (k *Kind) Apply(ctx context.Context, m Mirror, d *Diff, from string, w *led
 	}
 	refused, err := k.alter(ctx, m.Destination, d.plan.changes, false)
 	for entity, keys := range refused { // One refusal is enough here, because the next comparison reports them all.
-		return fmt.Errorf("the destination refuses configs of %s: %w", k.describeEntity(entity), errors.Join(slices.Collect(maps.Values(keys))...))
+		return fmt.Errorf("the destination refuses configs of %s: %w",
+			k.describeEntity(entity), errors.Join(slices.Collect(maps.Values(keys))...))
 	}
 	return err
 }

@@ -85,8 +85,15 @@ func showQuota(entity string) string {
 func Quotas(o QuotaOptions, n principals.Translator) *Kind {
 	q := quotaAPI{o, n}
 	k := &Kind{
-		Name: lossnote.Quotas, configAPI: q, copies: o.Copy, selects: q.selects, skipReason: q.skipReason, keepsExisting: true, addDerived: q.addExemptions,
-		describeEntity: showQuota, remedySuffix: ", or set copy_quotas to never",
+		Name:           lossnote.Quotas,
+		configAPI:      q,
+		copies:         o.Copy,
+		selects:        q.selects,
+		skipReason:     q.skipReason,
+		keepsExisting:  true,
+		addDerived:     q.addExemptions,
+		describeEntity: showQuota,
+		remedySuffix:   ", or set copy_quotas to never",
 	}
 	if n.Renames() {
 		k.rename = q.rename

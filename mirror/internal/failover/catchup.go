@@ -307,7 +307,11 @@ func (c *catchUp) partitions() (recs []*ledger.PartitionState, waiting map[Parti
 	return recs, waiting
 }
 
-func (c *catchUp) observe(recs []*ledger.PartitionState, waiting map[Partition]int64, ends *SourceEnds) map[partkey.Key]catchup.Observation {
+func (c *catchUp) observe(
+	recs []*ledger.PartitionState,
+	waiting map[Partition]int64,
+	ends *SourceEnds,
+) map[partkey.Key]catchup.Observation {
 	view := c.s.co.View
 	out := make(map[partkey.Key]catchup.Observation, len(recs))
 	for _, r := range recs {

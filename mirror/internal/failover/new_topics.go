@@ -63,7 +63,9 @@ func (co *Coordinator) watchOrders(ctx context.Context) {
 // dropOrder deletes an old [ledger.FailoverOrder] from the ledger. It also deletes the old progress entries that killed instances have left
 // behind.
 func (co *Coordinator) dropOrder(ctx context.Context, id string) {
-	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool { return time.Since(p.At) > failoverNotesRetention })
+	old := ledger.FailoverProgressNote.Expired(co.View, func(_ string, p *ledger.FailoverProgress) bool {
+		return time.Since(p.At) > failoverNotesRetention
+	})
 	co.dropNotes(ctx, append(old, ledger.FailoverOrderNote.Tombstone(id), ledger.FailoverTopicsNote.Tombstone(id))...)
 }
 
@@ -262,7 +264,12 @@ func (w *newTopicsTask) leaveOut(topic string, trouble error) bool {
 //
 // This instance may read the failover's commands later than the ledger entry that started this task. So if a command seems to be missing,
 // missingCommands waits until its copy of the ledger is at least as recent as began, and then checks again.
-func (w *newTopicsTask) missingCommands(ctx context.Context, began time.Time, topic string, n int32) (_ []ledger.Command, whole bool, _ error) {
+func (w *newTopicsTask) missingCommands(
+	ctx context.Context,
+	began time.Time,
+	topic string,
+	n int32,
+) (_ []ledger.Command, whole bool, _ error) {
 	if parts, whole := w.partitionsWithoutCommand(w.co.View, topic, n); len(parts) == 0 {
 		return nil, whole, nil
 	}

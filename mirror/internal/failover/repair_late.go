@@ -115,7 +115,11 @@ func (w *lateRecordCounter) check(ctx context.Context) error {
 // markFailbacks finds the partitions that the former source now mirrors from this cluster. These partitions must no longer be checked,
 // because the mirrored records would count as diverged records. moved holds the results that are about to be stored, and markFailbacks sets
 // FailedBack in the results of these partitions.
-func (w *lateRecordCounter) markFailbacks(ctx context.Context, recs []*ledger.PartitionState, moved map[*ledger.PartitionState]latenote.Seen) error {
+func (w *lateRecordCounter) markFailbacks(
+	ctx context.Context,
+	recs []*ledger.PartitionState,
+	moved map[*ledger.PartitionState]latenote.Seen,
+) error {
 	var since time.Time
 	if len(moved) > 0 {
 		// The source's ledger must be read after the source's end offsets. Otherwise the ledger might not yet show a failback that has

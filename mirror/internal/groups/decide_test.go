@@ -105,7 +105,13 @@ func TestGroupDecisions(t *testing.T) {
 			Decision{Commit: true, To: Offset{105, 4}, Reason: Synced},
 		},
 		{"moved here", Offset{200, 4}, Offset{201, 4}, nil, at(l, 1040), -1, Decision{Reason: ClientCommitted}},
-		{"moved here since we synced", Offset{200, 4}, Offset{201, 4}, &OffsetFacts{Origin: OriginClient}, at(l, 1040), -1, Decision{Reason: ClientCommitted}},
+		{
+			"moved here since we synced",
+			Offset{200, 4},
+			Offset{201, 4},
+			&OffsetFacts{Origin: OriginClient}, at(l, 1040), -1,
+			Decision{Reason: ClientCommitted},
+		},
 		{"the source passed it", Offset{202, 4}, Offset{201, 4}, nil, at(l, 1040), -1, Decision{true, Offset{202, 4}, Synced}},
 		{
 			"M23: an end that lags",
@@ -387,7 +393,8 @@ func (w *groupWorld) settle() {
 	w.cycle++
 	end := int64(len(w.mine))
 	w.part.Update(Bounds{Log: w.log, End: end, Position: end, Verified: w.verified}, 0, w.cycle)
-	d := Decide(w.commit, w.dst, w.compare().facts(false, Overrides{}), &w.part.bounds, w.part.LowestTruncation(w.entry.comparedCycle, w.dst))
+	d := Decide(w.commit, w.dst, w.compare().facts(false, Overrides{}),
+		&w.part.bounds, w.part.LowestTruncation(w.entry.comparedCycle, w.dst))
 	valid := common(w.read, w.src) == w.commit.At
 	switch {
 	case !valid:

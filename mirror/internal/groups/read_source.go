@@ -49,7 +49,13 @@ func (s *Sync) acceptedSince(fresh bool, life time.Duration) time.Time {
 
 // sharedResult is like [coalesce.ResponseCache.Get]. But if since is zero, it makes the request at once and doesn't share the result with
 // other waves.
-func sharedResult[T any](ctx context.Context, s *Sync, r *coalesce.ResponseCache[T], since time.Time, request func() (T, error)) (T, error) {
+func sharedResult[T any](
+	ctx context.Context,
+	s *Sync,
+	r *coalesce.ResponseCache[T],
+	since time.Time,
+	request func() (T, error),
+) (T, error) {
 	if since.IsZero() {
 		return request()
 	}

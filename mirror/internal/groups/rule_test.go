@@ -74,7 +74,9 @@ func TestRuleInEveryCell(t *testing.T) {
 		})
 		require.GreaterOrEqual(t, row, 0, "no row for %v", words)
 		used[row] = true
-		s := ruleInput{sourceCase(at[1]), destinationCase(at[2]), Origin(at[3]), at[4] == 1, at[0] == 1, Overrides{at[5]&1 != 0, at[5]&2 != 0}}
+		s := ruleInput{
+			sourceCase(at[1]), destinationCase(at[2]), Origin(at[3]), at[4] == 1, at[0] == 1, Overrides{at[5]&1 != 0, at[5]&2 != 0},
+		}
 		do, why := rule(s)
 		require.Equal(t, strings.Join(rows[row][7:], " "),
 			fmt.Sprint([]string{"leave", "follow", "lower", "remove"}[do], " ", why), words)

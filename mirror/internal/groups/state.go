@@ -214,7 +214,14 @@ func (g *groupState) entry(p *Partition) *offsetEntry {
 }
 
 func newEntry(p *Partition, cycle int32, now time.Time) offsetEntry {
-	return offsetEntry{part: p, read: sourceCommit{Offset: noOffset}, src: noOffset, dst: noOffset, comparedCycle: cycle - 1, since: now.Unix()}
+	return offsetEntry{
+		part:          p,
+		read:          sourceCommit{Offset: noOffset},
+		src:           noOffset,
+		dst:           noOffset,
+		comparedCycle: cycle - 1,
+		since:         now.Unix(),
+	}
 }
 
 // add returns the group's entry for a partition, and creates the entry if there is none.

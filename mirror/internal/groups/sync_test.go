@@ -322,8 +322,17 @@ func TestGroupBadOnes(t *testing.T) {
 		r.refuse(refused)
 		r.cycle()
 		for g, want := range map[string]Reason{
-			"g1": NoSourceOffset, "g2": InvalidOffset, "g3": InvalidOffset, "g4": InvalidOffset, "g5": SourceDenied, "g6": SourceUnavailable, "g9": EpochUnknown,
-			"g11": DestinationDenied, "g12": HasMembers, "g13": DestinationUnavailable, "g14": Refused,
+			"g1":  NoSourceOffset,
+			"g2":  InvalidOffset,
+			"g3":  InvalidOffset,
+			"g4":  InvalidOffset,
+			"g5":  SourceDenied,
+			"g6":  SourceUnavailable,
+			"g9":  EpochUnknown,
+			"g11": DestinationDenied,
+			"g12": HasMembers,
+			"g13": DestinationUnavailable,
+			"g14": Refused,
 		} {
 			st := r.state(g, "t", 0)
 			require.Equal(t, want.String(), st.Reason.String(), g)

@@ -34,7 +34,13 @@ type acquisition struct {
 
 // NewAcquirer returns an Acquirer that acquires ledger partitions for o, but only those that mayAcquire allows.
 func NewAcquirer(o *Store, mayAcquire func(n int32) bool, log *slog.Logger) *Acquirer {
-	return &Acquirer{acquire: o.Acquire, mayAcquire: mayAcquire, log: log, Acquired: make(chan struct{}, 1), running: map[int32]*acquisition{}}
+	return &Acquirer{
+		acquire:    o.Acquire,
+		mayAcquire: mayAcquire,
+		log:        log,
+		Acquired:   make(chan struct{}, 1),
+		running:    map[int32]*acquisition{},
+	}
 }
 
 // acquireRetryPause is the shortest pause between two tries to acquire a ledger partition.

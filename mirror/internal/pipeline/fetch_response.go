@@ -78,7 +78,13 @@ func (p *Pipeline) addWriterWakeUp(due *wakeUps) {
 // applyFetchResponse processes a partition's Fetch response that has no error code, unless the response is outdated. token and spec belong
 // to the request. applyFetchResponse reports whether the source's metadata is out of date, and returns false for a response that it
 // ignores. mu is held.
-func (p *Pipeline) applyFetchResponse(token uint64, spec fetchSpec, a *kmsg.FetchResponseTopicPartition, buf *kconn.Buffer, now time.Time) (stale bool) {
+func (p *Pipeline) applyFetchResponse(
+	token uint64,
+	spec fetchSpec,
+	a *kmsg.FetchResponseTopicPartition,
+	buf *kconn.Buffer,
+	now time.Time,
+) (stale bool) {
 	switch {
 	case p.token != token || !p.running:
 		return false // Since the request, the position was reset, the leader has changed, or the pipeline has halted.

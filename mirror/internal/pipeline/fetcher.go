@@ -318,7 +318,11 @@ func (c *joinWait) wait(n, idle int, wait time.Duration) time.Duration {
 
 // collect returns the partitions for the next request, except the idle ones. turn selects the first partition, because brokers fill a
 // response in the order of the request. If the list is empty, again says how soon to call collect again.
-func (f *fetcher) collect(turn int, conn *kconn.Conn, search *badPartitionSearch) (list []fetchPart, kind fetchKind, wait, again time.Duration) {
+func (f *fetcher) collect(
+	turn int,
+	conn *kconn.Conn,
+	search *badPartitionSearch,
+) (list []fetchPart, kind fetchKind, wait, again time.Duration) {
 	ps := f.activeParts()
 	all := f.partitions()
 	r, _ := conn.Versions(int16(kmsg.Fetch))

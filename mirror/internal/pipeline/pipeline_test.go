@@ -44,17 +44,23 @@ func TestEveryDoubtHaltsAtOnce(t *testing.T) {
 		unsure int64
 	}{
 		"an unknown outcome": {
-			func(p rig, it *queueItem) { p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code}) }, HaltReason{Why: "REQUEST_TIMED_OUT"}, 1,
+			func(p rig, it *queueItem) {
+				p.answers(it, answer{ErrorCode: kerr.RequestTimedOut.Code})
+			}, HaltReason{Why: "REQUEST_TIMED_OUT"}, 1,
 		},
 		"a lost tail": {func(p rig, it *queueItem) { p.lands(it, 0) }, HaltReason{Why: "lost_tail", Force: true}, 0},
 		"another timestamp": {
-			func(p rig, it *queueItem) { p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5}) }, HaltReason{Why: "log_append_time", Force: true}, 1,
+			func(p rig, it *queueItem) {
+				p.answers(it, answer{BaseOffset: 1, LogAppendTime: 5})
+			}, HaltReason{Why: "log_append_time", Force: true}, 1,
 		},
 		"a broken request":  {func(p rig, it *queueItem) { p.handleRequestError(it, false, io.EOF) }, HaltReason{Why: "connection"}, 1},
 		"an unsent request": {func(p rig, it *queueItem) { p.handleRequestError(it, true, io.EOF) }, HaltReason{Why: "connection"}, -1},
 		"no leader":         {func(p rig, _ *queueItem) { p.SetLeaders(broker1, conns.NoLeader()) }, HaltReason{Why: "no_leader"}, 1},
 		"a new leader": {
-			func(p rig, _ *queueItem) { p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1}) }, HaltReason{Why: "leader_epoch"}, 1,
+			func(p rig, _ *queueItem) {
+				p.SetLeaders(broker1, conns.Leader{Known: true, Broker: 1, Epoch: 1})
+			}, HaltReason{Why: "leader_epoch"}, 1,
 		},
 		"the owner": {func(p rig, _ *queueItem) { p.Abandon() }, HaltReason{}, 1},
 	} {

@@ -148,7 +148,12 @@ func (p *Pipeline) Measure(f func(Snapshot, *exposure.Meter)) {
 func (p *Pipeline) WriteHistory() destlog.WriteHistory {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	m := destlog.WriteHistory{Tail: p.tail, Recent: p.recent.list(), Unsure: p.firstUnsure, NoResponse: p.firstUnsure >= 0 && !p.unsureInvalid}
+	m := destlog.WriteHistory{
+		Tail:       p.tail,
+		Recent:     p.recent.list(),
+		Unsure:     p.firstUnsure,
+		NoResponse: p.firstUnsure >= 0 && !p.unsureInvalid,
+	}
 	if p.uninspected != nil {
 		m.UninspectedFrom = p.uninspected.From
 	}

@@ -342,7 +342,13 @@ func (p *Pipeline) RestoreTxnBuffer(ctx context.Context, at txnbuffer.Start) err
 		}
 		return err
 	})
-	replay := txnbuffer.Replay{Pool: p.ws.Source.Pool, Budget: &p.memory().TxnBuffers, Start: at, PreferLongest: hasReportedSafe, NeedsRelease: p.txnsNeedRelease()}
+	replay := txnbuffer.Replay{
+		Pool:          p.ws.Source.Pool,
+		Budget:        &p.memory().TxnBuffers,
+		Start:         at,
+		PreferLongest: hasReportedSafe,
+		NeedsRelease:  p.txnsNeedRelease(),
+	}
 	for again := err == nil; again; again = err == nil && replay.Restart() {
 		err = p.replaySpool(ctx, &replay, rec, start, end)
 	}

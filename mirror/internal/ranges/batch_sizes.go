@@ -19,7 +19,9 @@ const (
 // observe adds the complete batches of a response to the statistics. It returns the range of offsets that these batches cover, and their
 // total size.
 func (s *batchStats) observe(records []byte) (base, next int64, size int) {
-	*s = batchStats{s.batches * decay, s.offsets * decay, s.bytes * decay, s.squares * decay, s.longest * decayMaxima, s.largest * decayMaxima}
+	*s = batchStats{
+		s.batches * decay, s.offsets * decay, s.bytes * decay, s.squares * decay, s.longest * decayMaxima, s.largest * decayMaxima,
+	}
 	for b := range txnbuffer.Batches(records) {
 		if size == 0 {
 			base = b.BaseOffset()

@@ -179,7 +179,8 @@ func (a *Admin) apply(ctx context.Context, w Spec, plan topicrules.Plan) (refuse
 		v, sets := plan.Alter[k]
 		switch err := a.alter(ctx, w.Topic, each[k]); {
 		case RefusedConfig(err) && sets:
-			refused[k] = fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v", k, v, topicrules.RefusalEffect(k), err)
+			refused[k] = fmt.Sprintf("%s=%s is in force on the source and can't be set here, so %s: %v",
+				k, v, topicrules.RefusalEffect(k), err)
 		case RefusedConfig(err):
 			refused[k] = fmt.Sprintf("%s is no longer wanted and can't be deleted here: %v", k, err)
 		case err != nil:

@@ -126,12 +126,20 @@ func AlterEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.
 }
 
 // AlterEach is like the function [AlterEach], but for resources of type rs.
-func (rs ResourceType) AlterEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (map[string]map[string]error, error) {
+func (rs ResourceType) AlterEach(
+	ctx context.Context,
+	cl *kgo.Client,
+	plans map[string]topicrules.Plan,
+) (map[string]map[string]error, error) {
 	return rs.alterEach(ctx, cl, plans, false)
 }
 
 // ValidateEach returns the refusals that [ResourceType.AlterEach] would get, and changes nothing.
-func (rs ResourceType) ValidateEach(ctx context.Context, cl *kgo.Client, plans map[string]topicrules.Plan) (map[string]map[string]error, error) {
+func (rs ResourceType) ValidateEach(
+	ctx context.Context,
+	cl *kgo.Client,
+	plans map[string]topicrules.Plan,
+) (map[string]map[string]error, error) {
 	return rs.alterEach(ctx, cl, plans, true)
 }
 

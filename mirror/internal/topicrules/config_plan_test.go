@@ -160,7 +160,11 @@ func TestMinInSyncReplicas(t *testing.T) {
 			want:     "2",
 			warns:    "3 on the destination, so the copy",
 		},
-		"replication_factor is set": {source: own("2"), here: inherits("1"), replicas: Replicas{Source: 3, Destination: 1, Configured: true}},
+		"replication_factor is set": {
+			source:   own("2"),
+			here:     inherits("1"),
+			replicas: Replicas{Source: 3, Destination: 1, Configured: true},
+		},
 	} {
 		f := Facts{Source: Configs{minInSync: x.source}, Destination: Destination{Topic: Configs{minInSync: x.here}}, Replicas: x.replicas}
 		require.Equal(t, x.want, f.Plan().Alter[minInSync], name)

@@ -212,7 +212,12 @@ func (s *Syncer) configsOutdated(ctx context.Context, topic string, note *config
 }
 
 // initialManagedConfigs returns the config values that are treated as set by Lockstep when mirroring of a topic begins.
-func (s *Syncer) initialManagedConfigs(topic string, have topicrules.Configs, stored map[string]string, note *confignote.Topic) map[string]string {
+func (s *Syncer) initialManagedConfigs(
+	topic string,
+	have topicrules.Configs,
+	stored map[string]string,
+	note *confignote.Topic,
+) map[string]string {
 	set := map[string]string{}
 	maps.Copy(set, stored)
 	if note != nil {

@@ -267,7 +267,11 @@ func (s *Syncer) failbackMayReplace(topic string, present ledger.ID) bool {
 // syncDeletions reports whether a deletion has yet to be stored in the ledger, so that the caller retries soon. The retry matters because
 // the partitions of a deleted topic become FAILED. Until the deletion is stored, Lockstep refuses a switch because of those partitions.
 func (s *Syncer) syncDeletions(ctx context.Context, l *Snapshot) (unstored bool) {
-	r := deletionScan{found: l.Found, listed: l.Listed, covers: func(topic string) bool { return s.local.Owned.Has(deletenote.LedgerPartition(topic)) }}
+	r := deletionScan{
+		found:  l.Found,
+		listed: l.Listed,
+		covers: func(topic string) bool { return s.local.Owned.Has(deletenote.LedgerPartition(topic)) },
+	}
 	s.keepOriginals(ctx, r)
 	s.dropOriginals(ctx, r)
 	drop, unconfirmed, err := s.scanDeletions(ctx, r)

@@ -190,7 +190,9 @@ func (lc *Local) reconcile(ctx context.Context, work map[string]topicLedgerState
 			// its share of them in the ledger. For any other topic, only the instance that maintains the deletion note fetches metadata. No
 			// metadata is needed once the copy is gone (Ending).
 			if l.stage == FailedOver || (ownsNote && l.stage != Ending) {
-				listings, err := fetched.Get(ctx, func() (brokerListings, error) { return queryAllBrokers(ctx, lc.Client, sortedKeys(work)), nil })
+				listings, err := fetched.Get(ctx, func() (brokerListings, error) {
+					return queryAllBrokers(ctx, lc.Client, sortedKeys(work)), nil
+				})
 				if err != nil {
 					return err
 				}

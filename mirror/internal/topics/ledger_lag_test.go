@@ -53,7 +53,14 @@ func (r *rig) storeUnread(partition int32, entry storable) {
 func (r *rig) emptyHere() *ledger.PartitionState {
 	made, err := r.dst.CreateTopic(r.t.Context(), 2, 1, nil, "t")
 	require.NoError(r.t, err)
-	return &ledger.PartitionState{Mirror: "m", Topic: "t", Partition: 1, State: epoch.StateLogAlignment, StateEpoch: 1, TopicID: ledger.ID(made.ID)}
+	return &ledger.PartitionState{
+		Mirror:     "m",
+		Topic:      "t",
+		Partition:  1,
+		State:      epoch.StateLogAlignment,
+		StateEpoch: 1,
+		TopicID:    ledger.ID(made.ID),
+	}
 }
 
 func TestAStopThatIsNotReadYetKeepsTheCopyOfADeletedTopic(t *testing.T) {

@@ -31,7 +31,8 @@ func (s *Syncer) freezeRecreated(ctx context.Context, t *Topic, l topicLedgerSta
 		}
 	}
 	if sure {
-		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s", l.Topic, errReplaced, DeletedTopicAdvice(l.Topic))
+		return refuse(fault.Recreated, "topic %s was %w, and the new one is not mirrored. %s",
+			l.Topic, errReplaced, DeletedTopicAdvice(l.Topic))
 	}
 	return refuse(fault.Recreated,
 		"topic %s may have been deleted and created again on the source, so its new partitions and configs are not mirrored. "+

@@ -198,7 +198,13 @@ func (s *Syncer) checkUnlisted(ctx context.Context, old, next map[string]*Topic)
 // ledgerLost is the reason for refusing a topic whose entries were in a ledger that has been lost.
 const ledgerLost = "ledger_lost"
 
-func (s *Syncer) syncTopic(ctx context.Context, t *Topic, src, known topicrules.Configs, unproxied map[string]bool, listed time.Time) error {
+func (s *Syncer) syncTopic(
+	ctx context.Context,
+	t *Topic,
+	src, known topicrules.Configs,
+	unproxied map[string]bool,
+	listed time.Time,
+) error {
 	name := t.Source.Topic
 	switch {
 	case s.local.View.Lost(name):

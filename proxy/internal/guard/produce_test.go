@@ -140,7 +140,8 @@ func FuzzProduce(f *testing.F) {
 		var q protocol.ProduceRequest
 		if q.Decode(version, whole[len(head):]) == nil {
 			for _, topic := range q.Topics {
-				require.True(t, !ledger.IsLockstepTopic(topic.Name) || strings.HasSuffix(topic.Name, "!") || len(topic.Name) > maxName, topic.Name)
+				require.True(t, !ledger.IsLockstepTopic(topic.Name) || strings.HasSuffix(topic.Name, "!") || len(topic.Name) > maxName,
+					topic.Name)
 			}
 		}
 	})

@@ -71,7 +71,8 @@ func checkOwnTxnID(id string) *refusal {
 // checkOwnIDs returns a refusal if v has Lockstep's own group or one of Lockstep's transactional ids. v is a request or an entry of a
 // request.
 func checkOwnIDs(v reflect.Value) *refusal {
-	return cmp.Or(checkOwnTxnID(stringField(v, "TransactionalID")), checkOwnGroup(stringField(v, "Group")), checkOwnGroup(stringField(v, "GroupID")))
+	return cmp.Or(checkOwnTxnID(stringField(v, "TransactionalID")),
+		checkOwnGroup(stringField(v, "Group")), checkOwnGroup(stringField(v, "GroupID")))
 }
 
 // stringField returns the value of the named field of v if the field is a string or points to one. Otherwise it returns "".

@@ -90,7 +90,10 @@ func resolveHomes(x Exchange, req kmsg.Request, then func(Exchange)) {
 	}
 	// Send an empty Metadata request first. The broker closes a connection that has not logged in, so an unauthenticated client can't make
 	// Lockstep query the source.
-	virtual.SendRequest(x, &kmsg.MetadataRequest{Version: autoCreateFlagVersion, Topics: []kmsg.MetadataRequestTopic{}}, func(*kmsg.MetadataResponse) {
+	virtual.SendRequest(x, &kmsg.MetadataRequest{
+		Version: autoCreateFlagVersion,
+		Topics:  []kmsg.MetadataRequestTopic{},
+	}, func(*kmsg.MetadataResponse) {
 		l.querySource(unsure, deleted, func() { then(l) })
 	})
 }

@@ -145,7 +145,8 @@ func (l *homeChecker) claimTopics(topics []string, autoCreate bool, then func())
 }
 
 func undecidedRefusal(topic string, why error) *refusal {
-	return homeRefusal(kerr.RequestTimedOut, resourceRef{"topic", topic}, fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why))
+	return homeRefusal(kerr.RequestTimedOut, resourceRef{"topic", topic},
+		fmt.Sprintf("the topic %q can't be given a home now: %v", topic, why))
 }
 
 // validateOnlyVersion is the first version of CreateTopics with ValidateOnly.

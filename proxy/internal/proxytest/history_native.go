@@ -27,7 +27,12 @@ func (h *History) FailOver(tail int64, step int32) {
 
 func (h *History) endMirroring(tail int64) {
 	h.saved = h.Checkpoint()
-	h.InFlight[h.Gen()] = protocol.Stamp{V: h.VEnd + tail, Hole: uint8(min(h.VEnd+tail-h.HoleStart, 255)), Gen: h.Gen(), Epoch: h.SourceEpoch}
+	h.InFlight[h.Gen()] = protocol.Stamp{
+		V:     h.VEnd + tail,
+		Hole:  uint8(min(h.VEnd+tail-h.HoleStart, 255)),
+		Gen:   h.Gen(),
+		Epoch: h.SourceEpoch,
+	}
 }
 
 // FailOverLegacy is like FailOver, but first writes a hidden batch that marks the failover, as earlier releases did.
@@ -75,7 +80,14 @@ func (h *History) Write(n int, pid int64, aborted bool) {
 	v := p - o.PStart + o.VStart
 	for i := range int64(n) {
 		h.Visible = append(h.Visible, VisibleRecord{
-			V: v + i, Epoch: h.Part.Epoch + o.Bump, Time: h.Time, Value: fmt.Sprint(v + i), Batch: v, End: v + int64(n), P: p, Aborted: aborted,
+			V:       v + i,
+			Epoch:   h.Part.Epoch + o.Bump,
+			Time:    h.Time,
+			Value:   fmt.Sprint(v + i),
+			Batch:   v,
+			End:     v + int64(n),
+			P:       p,
+			Aborted: aborted,
 		})
 	}
 	h.PEnd = h.Part.End()

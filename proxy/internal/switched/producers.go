@@ -44,7 +44,11 @@ func NewProducerAdopter(inner Handler, coordinators Coordinators, notes txnnote.
 		c.done.Store(true)
 		return c
 	}
-	t := &TxnAborter{Handler: inner, since: atSwitch.At, thisCluster: snapshot(func(p txnnote.IDState) *producers.Holder { return p.Local })}
+	t := &TxnAborter{
+		Handler:     inner,
+		since:       atSwitch.At,
+		thisCluster: snapshot(func(p txnnote.IDState) *producers.Holder { return p.Local }),
+	}
 	if !atSwitch.RemoteUnknown {
 		t.otherCluster = snapshot(func(p txnnote.IDState) *producers.Holder { return p.Newest })
 	}

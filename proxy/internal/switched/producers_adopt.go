@@ -375,7 +375,11 @@ func (a *adoptionRequest) storeAdoption(ctx context.Context, r *kmsg.InitProduce
 	id := a.q.TransactionalID
 	a.storing.Store(id, true)
 	defer a.storing.Delete(id)
-	note := txnnote.Adoption{Client: *a.p.Client, Broker: txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch}, Aborted: a.p.MustAbort}
+	note := txnnote.Adoption{
+		Client:  *a.p.Client,
+		Broker:  txnnote.Identity{ID: r.ProducerID, Epoch: r.ProducerEpoch},
+		Aborted: a.p.MustAbort,
+	}
 	if a.resumed { // delete the sequence numbers that were stored for the producer's earlier epoch
 		a.persist(ctx, id, func() error { return a.notes.DeleteAdoptions(ctx, a.atSwitch, []string{id}) })
 	}
@@ -395,7 +399,8 @@ func (c *ProducerAdopter) persist(ctx context.Context, id string, write func() e
 		if err == nil || !backoff.Sleep(ctx, time.Second) {
 			return err == nil
 		}
-		c.thisCluster.coordinators.Log.Warn("a transactional producer waits until the ledger can be written", "transactional_id", id, "err", err)
+		c.thisCluster.coordinators.Log.Warn("a transactional producer waits until the ledger can be written",
+			"transactional_id", id, "err", err)
 	}
 }
 

@@ -118,7 +118,11 @@ func (r *ReturnHandler) Handle(x virtual.Exchange) {
 }
 
 // completeResponse remembers which producers' batches the broker has written, and adds the refused partitions to the broker's response.
-func (r *ReturnHandler) completeResponse(q *protocol.ProduceRequest, sent map[producers.PartitionProducer]producers.PartitionProducer, body []byte) ([]byte, error) {
+func (r *ReturnHandler) completeResponse(
+	q *protocol.ProduceRequest,
+	sent map[producers.PartitionProducer]producers.PartitionProducer,
+	body []byte,
+) ([]byte, error) {
 	a := kmsg.NewPtrProduceResponse()
 	if err := protocol.DecodeBody(q.Version, body, a); err != nil {
 		return nil, err

@@ -19,7 +19,11 @@ func (q *txnRequest) identity() txnnote.Identity {
 
 // rewriteIdentity replaces the producer id and epoch of the request in place. If the function lower is not nil, its result is subtracted
 // from each batch's base sequence. If the request can't be rewritten, rewriteIdentity closes the connection and returns false.
-func (q *txnRequest) rewriteIdentity(x virtual.Exchange, to txnnote.Identity, lower func(topic string, id [16]byte, partition int32) int32) bool {
+func (q *txnRequest) rewriteIdentity(
+	x virtual.Exchange,
+	to txnnote.Identity,
+	lower func(topic string, id [16]byte, partition int32) int32,
+) bool {
 	from := q.identity()
 	q.ProducerID = to.ID
 	q.Epoch = to.Epoch

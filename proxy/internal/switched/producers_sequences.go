@@ -31,7 +31,13 @@ func (c *ProducerAdopter) topicOf(name string, id [16]byte) string {
 // sequenceShift returns the amount that the proxy subtracts from a moved producer's sequence numbers in a partition. known is false if the
 // amount must still be learnt from the producer's first batch. That can apply even to a topic that is not in this ledger. The producer may
 // have written to such a topic on the other cluster, although the topic was not mirrored.
-func (c *ProducerAdopter) sequenceShift(notes txnnote.Store, id string, p txnnote.IDState, topic string, partition int32) (by int32, known bool) {
+func (c *ProducerAdopter) sequenceShift(
+	notes txnnote.Store,
+	id string,
+	p txnnote.IDState,
+	topic string,
+	partition int32,
+) (by int32, known bool) {
 	by, known = p.Next[topic][partition]
 	if known || !p.Partial || topic == "" {
 		return by, true

@@ -305,7 +305,12 @@ func (p *fetchPart) selectBatches(records []byte) batchSelection {
 		if at.Span == len(l.Spans)-1 && !e.Stamped {
 			out.pe = max(out.pe, e.PEpoch)
 		}
-		out.batches = append(out.batches, selectedBatch{visibleBatch: visibleBatch{b, e, at}, from: from, to: from + len(b), prevEnd: out.prevEnd})
+		out.batches = append(out.batches, selectedBatch{
+			visibleBatch: visibleBatch{b, e, at},
+			from:         from,
+			to:           from + len(b),
+			prevEnd:      out.prevEnd,
+		})
 		out.next = e.PEnd()
 		out.prevEnd = e.ChainEnd()
 		if !e.Stamped || p.inJump {

@@ -26,7 +26,10 @@ func (h *Handlers) txnHistory(t producers.Txn) (producers.TxnHistory, zeroloss.F
 	history := producers.ReconstructTxn(h.moves.EachFailoverProducers, t)
 	outcome := zeroloss.TxnNotRecorded
 	if d := h.txnRecorder.Load(); d != nil {
-		outcome = (*d).FailoverOutcome(t.TransactionalID, zeroloss.Identity{Producer: producers.UndisguiseID(t.ProducerID), Epoch: t.Epoch}, t.OwnEpoch)
+		outcome = (*d).FailoverOutcome(t.TransactionalID, zeroloss.Identity{
+			Producer: producers.UndisguiseID(t.ProducerID),
+			Epoch:    t.Epoch,
+		}, t.OwnEpoch)
 	}
 	switch {
 	case history.Fenced:

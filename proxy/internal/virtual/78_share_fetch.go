@@ -315,7 +315,8 @@ func (p *sharePart) emptyResponse(code int16) kmsg.ShareFetchResponseTopicPartit
 	return a
 }
 
-// rejectSharedMirrors returns ErrBecameMirrorTopic if a forwarded ShareFetch response contains a mirror topic, as rejectMirrors does for a Fetch.
+// rejectSharedMirrors returns ErrBecameMirrorTopic if a forwarded ShareFetch response contains a mirror topic, as rejectMirrors does for a
+// Fetch.
 func (h *Handlers) rejectSharedMirrors(version int16, body []byte) error {
 	r := kmsg.NewPtrShareFetchResponse()
 	if err := protocol.DecodeBody(version, body, r); err != nil {

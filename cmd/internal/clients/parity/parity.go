@@ -149,7 +149,12 @@ func readGroupDefaults(ctx context.Context, cl *kgo.Client, group string) (map[s
 // QuotaOptions builds the options for copying a mirror's quotas from the configuration.
 func QuotaOptions(m *config.Mirror, dst config.Destination) (mirror.QuotaOptions, error) {
 	acls, err := mirror.NewACLOptions(nil, nil, m.ACLs.ExcludePrincipals)
-	o := mirror.QuotaOptions{Copy: m.CopiesQuotas(), Exclude: acls.Users, SourceUser: rights.User(m.Source), User: rights.User(asSource(dst))}
+	o := mirror.QuotaOptions{
+		Copy:       m.CopiesQuotas(),
+		Exclude:    acls.Users,
+		SourceUser: rights.User(m.Source),
+		User:       rights.User(asSource(dst)),
+	}
 	// With a certificate, a Kerberos ticket or a token, Lockstep can't be sure of its own principal. Brokers have rules that may map the
 	// name in such a credential to another principal.
 	switch how := dst.SASL.Mechanism; {

@@ -49,7 +49,8 @@ func (l *Lockstep) config() string {
 	p("%s", l.listeners())
 	destination := cmp.Or(s.DestinationBootstrap, s.Destination.Bootstrap())
 	if l.hasClustersKey() {
-		p("clusters:\n  - name: %s\n    bootstrap: [%s]\n  - name: %s\n    bootstrap: [%s]", Primary, l.sourceBootstrap(), Standby, destination)
+		p("clusters:\n  - name: %s\n    bootstrap: [%s]\n  - name: %s\n    bootstrap: [%s]",
+			Primary, l.sourceBootstrap(), Standby, destination)
 	} else {
 		p("destination:\n  bootstrap: [%s]", destination)
 	}

@@ -74,7 +74,8 @@ func TestStandbyRunbook(t *testing.T) {
 	p1.say(line("lockstep failback --all"), "Mirroring again")
 	s2.once(line("lockstep diverged export --all --output diverged.jsonl"), fmt.Sprintf(`^Exported %d records `, 1+w.cut(c.address())))
 	require.NotContains(t, log(c.ctx, t, c.address(), "audit"), "stranded")
-	s2.once(line("lockstep diverged import --all --skip-transactions --input diverged.jsonl"), fmt.Sprintf(`Imported %d records\.`, 1+len(lost)))
+	s2.once(line("lockstep diverged import --all --skip-transactions --input diverged.jsonl"),
+		fmt.Sprintf(`Imported %d records\.`, 1+len(lost)))
 	s2.once(line("lockstep diverged import --all --skip-transactions --input diverged.jsonl"), `Imported 0 records\.`)
 	p2.once(line("lockstep check"), "^Ready to serve")
 

@@ -299,7 +299,12 @@ func TestSchemaRegistryTopic(t *testing.T) {
 	want := l.CompareAll(ctx, "_schemas")
 	store := read(want)
 	for _, r := range clients.Readers() {
-		got, err := r.Read(ctx, clients.Read{Bootstrap: l.CopyAddr(), Topic: "_schemas", Isolation: oracle.ReadCommitted, Expect: len(want)})
+		got, err := r.Read(ctx, clients.Read{
+			Bootstrap: l.CopyAddr(),
+			Topic:     "_schemas",
+			Isolation: oracle.ReadCommitted,
+			Expect:    len(want),
+		})
 		require.NoError(t, err)
 		require.Equal(t, store, read(got.Recs), r.Name)
 	}

@@ -156,7 +156,8 @@ func TestLostLedger(t *testing.T) {
 
 	says(1, []string{
 		"ledger", "import", "--input", old, "--wide",
-	}, "lostl-stopped-0 is not back, because it was failed over", "lostl-running-0 is not back, because its mirroring was restarted or its log truncated")
+	}, "lostl-stopped-0 is not back, because it was failed over",
+		"lostl-running-0 is not back, because its mirroring was restarted or its log truncated")
 	refused(running, stopped, twice, aged)
 	says(1, []string{"ledger", "rebuild"}) // it must be told where the front's clients are
 	refused(stopped)

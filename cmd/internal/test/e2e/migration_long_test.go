@@ -100,7 +100,8 @@ func (m *migration) addMirror() {
 		require.NoError(m.t, content.CreateTopic(m.ctx, m.old.Cluster.Bootstrap(), topic, 1, nil))
 	}
 	m.new.AddFront("dc1")
-	m.new.AddMirror("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}", "same_offsets: {enabled: true}", "# way back")
+	m.new.AddMirror("dc1", m.old.Cluster.Bootstrap(), []string{".*"}, "acls: {enabled: true}",
+		"same_offsets: {enabled: true}", "# way back")
 	m.run("check", "Ready to serve")
 	m.run("serve", "")
 }

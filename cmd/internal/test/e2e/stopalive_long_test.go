@@ -91,7 +91,9 @@ func TestStopWithTroubledSource(t *testing.T) {
 		require.Regexp(t, `This may be missing: what the source acknowledged after \S+ \(1 partition\)`, last)
 		r := s.report("--topic", "s-half")
 		require.EqualValues(t, 4-len(s.dump(s.Bootstrap(), "s-half", 0)), r.Partitions[0].Completeness.Missing)
-		require.Equal(t, []bool{true, false}, []bool{r.Partitions[0].Completeness.SourceResponded, r.Partitions[1].Completeness.SourceResponded})
+		require.Equal(t, []bool{true, false}, []bool{
+			r.Partitions[0].Completeness.SourceResponded, r.Partitions[1].Completeness.SourceResponded,
+		})
 	})
 }
 

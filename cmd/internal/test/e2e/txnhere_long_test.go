@@ -97,7 +97,8 @@ func TestH9TransactionsOnTheDestination(t *testing.T) {
 	want = append(want, "a4")
 	l.RequireSame(ctx, l.ReadAddr(b), l.ReadAddr(a), topic, 0)
 	require.Equal(t, want, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadCommitted))
-	require.Len(t, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadUncommitted), len(want)+2, "the two aborted records stay where they were")
+	require.Len(t, values(ctx, t, l.ReadAddr(b), topic, oracle.ReadUncommitted),
+		len(want)+2, "the two aborted records stay where they were")
 
 	// Once more: readers of the native span behind the hidden transactions make progress.
 	l.WaitPosition(ctx, topic, 0, end(ctx, t, l.ReadAddr(a), topic))

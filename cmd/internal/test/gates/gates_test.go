@@ -327,11 +327,15 @@ func TestGates(t *testing.T) {
 			r.Topics = []control.UnmirroredTopic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "it has records here"}}
 		}},
 		{"partitions", ok, "every partition is MIRRORING", func(r *rig) {
-			r.Topics = []control.UnmirroredTopic{{Mirror: "dc1", Topic: "orders", State: "FAILED", Text: "connection refused", Passing: true}}
+			r.Topics = []control.UnmirroredTopic{
+				{Mirror: "dc1", Topic: "orders", State: "FAILED", Text: "connection refused", Passing: true},
+			}
 		}},
 		{"partitions", no, "orders2-0 is being set up: wait", func(r *rig) {
 			r.create("orders2")
-			r.Topics = []control.UnmirroredTopic{{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "connection refused", Passing: true}}
+			r.Topics = []control.UnmirroredTopic{
+				{Mirror: "dc1", Topic: "orders2", State: "FAILED", Text: "connection refused", Passing: true},
+			}
 		}},
 		{"other topics", warning, "topic orders2 is not mirrored, because Lockstep's user may not describe it", func(r *rig) {
 			r.others = []completeness.Topic{{Name: "orders2", Denied: true}}

@@ -99,7 +99,13 @@ func (s *migration) awaitProgress(ctx context.Context, clients ...*backgroundCli
 
 // startProducer starts a producer that writes numbers to partition 0, beginning with first. If the producer uses transactions, it aborts
 // every fourth transaction.
-func (s *migration) startProducer(ctx context.Context, at, topic string, first int, pause time.Duration, transactions bool) *backgroundClient {
+func (s *migration) startProducer(
+	ctx context.Context,
+	at, topic string,
+	first int,
+	pause time.Duration,
+	transactions bool,
+) *backgroundClient {
 	opts := []kgo.Opt{kgo.ClientID("writer")}
 	if transactions {
 		opts = append(opts, kgo.TransactionalID("writer-"+topic), kgo.TransactionTimeout(5*time.Minute))

@@ -21,7 +21,8 @@ func TestFreshEstates(t *testing.T) { estates(t).RunFresh(t, 50) }
 // A saved history may settle to reach the state that it is about, but not to keep away from a race. So it must pass without that too.
 func TestSavedHistoriesInHaste(t *testing.T) {
 	s := twins(t)
-	s.Run(t, plot.WithSchedules(twin.WithoutSettle(s.MustParse(t, slices.Concat(savedTwinHistories(), faultsOfARelease())...)), s.EnvInt(t, "COUNT", 1)))
+	s.Run(t, plot.WithSchedules(twin.WithoutSettle(s.MustParse(t, slices.Concat(savedTwinHistories(), faultsOfARelease())...)),
+		s.EnvInt(t, "COUNT", 1)))
 }
 
 // Holds and evictions are where one order of the goroutines in twenty has lost a record.

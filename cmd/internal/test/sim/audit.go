@@ -154,7 +154,13 @@ type auditor struct {
 }
 
 func (r *run) newAuditor(shown topicContents) *auditor {
-	a := &auditor{run: r, shown: shown, locations: map[string][]location{}, survivors: map[*loss]map[location]survivors{}, excuses: map[string]int{}}
+	a := &auditor{
+		run:       r,
+		shown:     shown,
+		locations: map[string][]location{},
+		survivors: map[*loss]map[location]survivors{},
+		excuses:   map[string]int{},
+	}
 	for at, value := range shown {
 		a.locations[value] = append(a.locations[value], at)
 	}
@@ -250,7 +256,8 @@ func (a *auditor) checkDeliveries() error {
 		case a.readBeforeLoss(d, d.at):
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
-			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v", formatTime(d.at), d.value, d.location, a.shown[d.location], w)
+			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v",
+				formatTime(d.at), d.value, d.location, a.shown[d.location], w)
 		}
 	}
 	for at, value := range missing {

@@ -151,7 +151,9 @@ func (d *diskContents) add(records []*kgo.Record) {
 
 // abandonedWith reports whether the site on was abandoned in a failover, and w was sent before that site stopped accepting writes.
 func (t *boundsChecker) abandonedWith(on *site, w write) bool {
-	return slices.ContainsFunc(t.abandoned, func(g *abandonedCluster) bool { return g.at == on && (g.until.IsZero() || w.sent.Before(g.until)) })
+	return slices.ContainsFunc(t.abandoned, func(g *abandonedCluster) bool {
+		return g.at == on && (g.until.IsZero() || w.sent.Before(g.until))
+	})
 }
 
 // checkBounds checks the bounds in a verdict that an instance has just returned. A wrong bound fails the history.

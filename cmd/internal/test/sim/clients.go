@@ -184,7 +184,14 @@ func (c *workload) transact(ctx context.Context, name, protocol string, cl *kgo.
 }
 
 // endTransaction commits or aborts a transaction in the way that franz-go's manual prescribes. It returns an error only if the abort fails.
-func (c *workload) endTransaction(ctx context.Context, name string, cl *kgo.Client, records []*kgo.Record, failed error, commit bool) error {
+func (c *workload) endTransaction(
+	ctx context.Context,
+	name string,
+	cl *kgo.Client,
+	records []*kgo.Record,
+	failed error,
+	commit bool,
+) error {
 	commit = commit && failed == nil
 	if !commit {
 		c.observed.setOutcome(aborted, records...)

@@ -121,7 +121,12 @@ func (c *workload) trackTruncation(name string, err error) bool {
 	dataLoss, ok := errors.AsType[*kgo.ErrDataLoss](err)
 	if ok {
 		c.Logf("%s: %v", name, err)
-		c.regressions.add(regression{what: position, from: dataLoss.ConsumedTo, to: location{dataLoss.Topic, dataLoss.Partition, dataLoss.ResetTo}, at: time.Now()})
+		c.regressions.add(regression{
+			what: position,
+			from: dataLoss.ConsumedTo,
+			to:   location{dataLoss.Topic, dataLoss.Partition, dataLoss.ResetTo},
+			at:   time.Now(),
+		})
 	}
 	return ok
 }

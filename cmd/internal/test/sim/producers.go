@@ -76,9 +76,10 @@ func (c *workload) produce(ctx context.Context, rnd *rand.Rand) {
 		}
 		for end := n + burst; n < end; n++ {
 			sent := time.Now()
-			cl.Produce(ctx, c.observed.newRecord(eventsTopic, rnd.Int32N(partitions), fmt.Sprint("event-", n)), func(r *kgo.Record, err error) {
-				c.onProduceResult(ctx, idempotentProducer, r, sent, err, c.Has("hasty") && !isFinalRefusal(err))
-			})
+			cl.Produce(ctx, c.observed.newRecord(eventsTopic, rnd.Int32N(partitions), fmt.Sprint("event-", n)),
+				func(r *kgo.Record, err error) {
+					c.onProduceResult(ctx, idempotentProducer, r, sent, err, c.Has("hasty") && !isFinalRefusal(err))
+				})
 		}
 	}
 	_ = cl.Flush(ctx) // fails only if ctx ends, which is reported separately

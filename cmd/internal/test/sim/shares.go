@@ -48,7 +48,9 @@ func (c *workload) runShareMember(ctx context.Context, name string, rnd *rand.Ra
 				continue
 			}
 			c.observed.mu.Lock()
-			c.observed.shareDeliveries = append(c.observed.shareDeliveries, delivery{string(r.Value), locationOf(r), polled, r.DeliveryCount()})
+			c.observed.shareDeliveries = append(c.observed.shareDeliveries, delivery{
+				string(r.Value), locationOf(r), polled, r.DeliveryCount(),
+			})
 			c.observed.mu.Unlock()
 			r.Ack(kgo.AckAccept)
 		}
@@ -138,7 +140,8 @@ func (a *auditor) checkShares() error {
 			// the group may receive a record long before its transaction commits
 			a.excuses["a consumer has read a record that was lost with the source"]++
 		default:
-			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v", formatTime(d.at), d.value, d.location, a.shown[d.location], w)
+			wrong.add("at %s it gets %q at %v, where the log has %q; that is %v",
+				formatTime(d.at), d.value, d.location, a.shown[d.location], w)
 		}
 	}
 	for at, value := range a.shown {

@@ -57,7 +57,8 @@ func (a *auditor) checkTransactions() error {
 		case firstOfTxn[name] == nil:
 			firstOfTxn[name] = w
 		case there(firstOfTxn[name]) != there(w):
-			torn.add("%v is at %v, and %v at %v; %s", w, a.locations[value], firstOfTxn[name], a.locations[firstOfTxn[name].value], a.describeLosses())
+			torn.add("%v is at %v, and %v at %v; %s",
+				w, a.locations[value], firstOfTxn[name], a.locations[firstOfTxn[name].value], a.describeLosses())
 		}
 		transactional := isOutput || isOrder
 		if transactional && w.outcome == acknowledged && a.shown[w.location] != value {

@@ -118,7 +118,8 @@ func (r *run) haunt(ctx context.Context, _ plot.Step) error {
 		}
 		cancel()
 		if refusal == nil {
-			return plot.Faultf("a producer commits although its successor had fenced it", "%s was fenced at %s", z.name, formatTime(z.fenced))
+			return plot.Faultf("a producer commits although its successor had fenced it",
+				"%s was fenced at %s", z.name, formatTime(z.fenced))
 		}
 		z.Close()
 		r.Logf("the predecessor of %s gets %v", z.name, refusal)

@@ -164,7 +164,9 @@ func commitOffset(k offsetKey, offset int64, asConsumer bool) action {
 		req := kmsg.NewPtrOffsetCommitRequest()
 		req.Group = k.group
 		req.Topics = []kmsg.OffsetCommitRequestTopic{{Topic: k.topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}}}
-		_, err := request(ctx, c, req, 8, func(r *kmsg.OffsetCommitResponse) []int16 { return []int16{r.Topics[0].Partitions[0].ErrorCode} })
+		_, err := request(ctx, c, req, 8, func(r *kmsg.OffsetCommitResponse) []int16 {
+			return []int16{r.Topics[0].Partitions[0].ErrorCode}
+		})
 		return err
 	}
 }

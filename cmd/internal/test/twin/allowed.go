@@ -116,12 +116,15 @@ func (c *comparison) compareTopic(name string) {
 		g := got[i]
 		w := want[i]
 		where := fmt.Sprintf("%s-%d", name, i)
-		c.compareRecords(where, slices.DeleteFunc(slices.Clone(g.records), func(r oracle.Rec) bool { return r.Offset < w.start }), w.records)
+		c.compareRecords(where, slices.DeleteFunc(slices.Clone(g.records), func(r oracle.Rec) bool {
+			return r.Offset < w.start
+		}), w.records)
 		if g.start != w.start {
 			c.addDifference("starts differ", "%s starts at %d instead of %d", where, g.start, w.start)
 		}
 		if !c.isCopy && (g.end != w.end || g.stable != w.stable) {
-			c.addDifference("ends differ", "%s ends at %d and is stable up to %d, instead of %d and %d", where, g.end, g.stable, w.end, w.stable)
+			c.addDifference("ends differ", "%s ends at %d and is stable up to %d, instead of %d and %d",
+				where, g.end, g.stable, w.end, w.stable)
 		}
 	}
 }

@@ -75,7 +75,13 @@ func (c *client) sendOnce(ctx context.Context, req kmsg.Request, limit int16) (_
 
 // request sends a request, and retries it until the response has no error code, or has an error code that is not worth a retry. codes
 // extracts the error codes from a response.
-func request[R kmsg.Response](ctx context.Context, c *client, req kmsg.Request, limit int16, codes func(R) []int16) (response R, err error) {
+func request[R kmsg.Response](
+	ctx context.Context,
+	c *client,
+	req kmsg.Request,
+	limit int16,
+	codes func(R) []int16,
+) (response R, err error) {
 	err = poll(ctx, func() error {
 		resp, err := c.sendOnce(ctx, req, limit)
 		if err != nil {

@@ -160,7 +160,8 @@ func (r *run) checkWaveSnapshot(ctx context.Context, without func(topic string) 
 			}
 			switch before := was.partitions[i]; {
 			case p.end < before.end:
-				c.addDifference("an offset goes back", "the client of %s is told that %s ends at %d, after %d", r.name, where, p.end, before.end)
+				c.addDifference("an offset goes back", "the client of %s is told that %s ends at %d, after %d",
+					r.name, where, p.end, before.end)
 			case p.epoch < before.epoch && !unread(name):
 				c.addDifference("a leader epoch falls", "the client of %s is told the epoch %d of %s, after %d",
 					r.name, p.epoch, where, before.epoch)

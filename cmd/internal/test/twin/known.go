@@ -40,7 +40,10 @@ func KnownFaults() []KnownFault {
 		},
 		{"deleted on the source", ": create alpha 1; write alpha 0 3; settle; delete alpha; settle", "topic alpha exists, but was deleted"},
 		{"a new topic refuses the check", "slow: settle; create alpha 1; check", "the mirror lacks partition alpha-0"},
-		{"late misses a new partition", ": create alpha 1; switch; stray-grow alpha; stray-write alpha 1", "a diverged record is not found"},
+		{
+			"late misses a new partition", ": create alpha 1; switch; stray-grow alpha; stray-write alpha 1",
+			"a diverged record is not found",
+		},
 		{
 			"late fails for a deleted topic",
 			": create alpha 1; create beta 1; switch; stray-delete alpha; stray-write beta 0", "a diverged record is not found",

@@ -135,7 +135,8 @@ func (r *run) checkLostRecord(
 		case who == "the report" && rep.warnsOfUncopied(topic):
 			r.excuse("a report names a topic that nothing has copied")
 		default:
-			c.addDifference("more is lost than "+who+" says", "%s-%d has lost %v, which was acknowledged %v before the time that %s gives\n%s\n%s",
+			c.addDifference("more is lost than "+who+" says",
+				"%s-%d has lost %v, which was acknowledged %v before the time that %s gives\n%s\n%s",
 				topic, partition, lost, until.Sub(then.takenAt), who, v.Text, rep.Data)
 		}
 	}

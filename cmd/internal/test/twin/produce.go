@@ -57,9 +57,12 @@ func (r batchSpec) batch(p *producer, sequence int32) []byte {
 }
 
 func (r batchSpec) request(id [16]byte, p *producer, batch []byte) *kmsg.ProduceRequest {
-	return &kmsg.ProduceRequest{TransactionID: p.transaction, Acks: -1, TimeoutMillis: brokerTimeoutMillis, Topics: []kmsg.ProduceRequestTopic{
-		{Topic: r.topic, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: r.partition, Records: batch}}},
-	}}
+	return &kmsg.ProduceRequest{
+		TransactionID: p.transaction, Acks: -1,
+		TimeoutMillis: brokerTimeoutMillis, Topics: []kmsg.ProduceRequestTopic{
+			{Topic: r.topic, TopicID: id, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: r.partition, Records: batch}}},
+		},
+	}
 }
 
 // wrongNumberError is the error for a successful Kafka response that contains an unexpected number, such as a wrong base offset.

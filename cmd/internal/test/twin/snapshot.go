@@ -302,7 +302,9 @@ func (c *client) read(ctx context.Context, topic string, id [16]byte, partition 
 
 // addCommitted adds the groups' committed offsets to v, except for the excluded groups.
 func (c *client) addCommitted(ctx context.Context, v snapshot, excluded func(string) bool) error {
-	listed, err := request(ctx, c, kmsg.NewPtrListGroupsRequest(), 4, func(r *kmsg.ListGroupsResponse) []int16 { return []int16{r.ErrorCode} })
+	listed, err := request(ctx, c, kmsg.NewPtrListGroupsRequest(), 4, func(r *kmsg.ListGroupsResponse) []int16 {
+		return []int16{r.ErrorCode}
+	})
 	if err != nil {
 		return err
 	}

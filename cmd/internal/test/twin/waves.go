@@ -141,7 +141,10 @@ func (r *run) snapshotWaves(ctx context.Context) (snapshot, error) {
 	for _, w := range r.waves {
 		foreign := func(topic string) bool { return r.ofTopic(topic) != w }
 		w.front.retryUnknownTopic = true
-		v, err := w.front.takeSnapshotWithout(ctx, snapshotFilter{topic: foreign, group: func(group string) bool { return r.ofGroup(group) != w }})
+		v, err := w.front.takeSnapshotWithout(ctx, snapshotFilter{
+			topic: foreign,
+			group: func(group string) bool { return r.ofGroup(group) != w },
+		})
 		w.front.retryUnknownTopic = false
 		if err != nil {
 			return v, err

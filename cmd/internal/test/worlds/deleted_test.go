@@ -69,7 +69,8 @@ func TestW39ATopicThatWasCreatedAgainRefusesTheSwitch(t *testing.T) {
 			onTopics(t, world.TwoSites, estate.WithWaves(), func(s *estate.Deployment) {
 				s.ExpectEventually("status --check", 0, "of 3 topics")
 				replace(s, "alpha")
-				s.ExpectEventually("switch --to new --check", exitFailed, "alpha was deleted and created again.*lockstep delete --topic alpha")
+				s.ExpectEventually("switch --to new --check",
+					exitFailed, "alpha was deleted and created again.*lockstep delete --topic alpha")
 				s.Expect("switch --to new --json", exitFailed, `"refused"`)
 				then(s)
 			}, "alpha", "beta", "gamma")

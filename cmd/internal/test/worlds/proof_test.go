@@ -271,7 +271,8 @@ func TestW39RecordsUnderAMovedWavesNameRefuseTheNextSwitch(t *testing.T) {
 			write(s, "billing-b")
 			require.NoError(s, s.Destination.CreateTopic("billing-b", 1, nil))
 			s.Expect("switch --to new --json", 1, `"refused".*billing-b belongs to clients that have moved`)
-			require.NotContains(s, s.Expect("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`),
+			require.NotContains(s,
+				s.Expect("switch --to new --force --json", 0, `"warnings".*billing-b belongs to clients that have moved`),
 				"Nothing is missing")
 		}, "billing-a", "stay")
 	})

@@ -169,7 +169,8 @@ func TestW31ReadersGoBackAndForthThroughAPeer(t *testing.T) {
 			s.Switch(step[0], step[1:]...)
 		}
 		time.Sleep(5 * time.Second)
-		s.ExpectEventually("switch --mirror a --back --check", exitFailed, `reads topic b of mirror b.*lockstep switch --mirror b --to source`)
+		s.ExpectEventually("switch --mirror a --back --check",
+			exitFailed, `reads topic b of mirror b.*lockstep switch --mirror b --to source`)
 		for _, mirror := range []string{"b", "a"} {
 			s.Switch(mirror, "--back")
 			time.Sleep(5 * time.Second)

@@ -124,7 +124,8 @@ func TestWavesStayProtectedWhicheverSiteIsLost(t *testing.T) {
 	for _, lost := range []string{"old", "new"} {
 		t.Run(lost, func(t *testing.T) {
 			onBothClusters(t, estate.Protected, func(s *estate.Deployment, c *estate.Workload) {
-				s.ExpectEventually("status", 0, `on cluster old: 1 topic protected now \(in\).*on cluster new: 1 topic protected now \(out\)`)
+				s.ExpectEventually("status", 0,
+					`on cluster old: 1 topic protected now \(in\).*on cluster new: 1 topic protected now \(out\)`)
 				report := strings.Join(strings.Fields(s.FailOver(lost)), " ")
 				require.Contains(s, report,
 					"Nothing that a front has acknowledged or shown is missing in "+map[string]string{"old": "in", "new": "out"}[lost])

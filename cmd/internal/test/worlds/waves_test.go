@@ -60,7 +60,8 @@ func TestAPipelineMovesInThreeWaves(t *testing.T) {
 			onPipeline(t, world.Alone, "", func(s *estate.Deployment, c *estate.Workload) {
 				c.Waited("producer")
 				cutOut(s, sinkWave, middleWave)
-				s.ExpectEventually("switch --mirror middle --check", exitFailed, `client "sink" at \S+ of wave sinks reads topic out of wave middle`)
+				s.ExpectEventually("switch --mirror middle --check",
+					exitFailed, `client "sink" at \S+ of wave sinks reads topic out of wave middle`)
 				s.ExpectEventually("status --check", 0, "^Ready to fail over: .* of 2 topics")
 				s.Switch("sinks")
 				time.Sleep(5 * time.Second)

@@ -19,7 +19,12 @@ import (
 // checkBeginAt reports which records the setting topics.begin_at would exclude from the copy. For each partition, it returns the fraction
 // of the offsets that would be skipped. It considers only topics that don't exist on the destination yet, because the setting has no effect
 // on a copy that has begun.
-func (k *checker) checkBeginAt(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, selected kadm.TopicDetails) map[partkey.Key]float64 {
+func (k *checker) checkBeginAt(
+	ctx context.Context,
+	m *config.Mirror,
+	src, dst *checkedCluster,
+	selected kadm.TopicDetails,
+) map[partkey.Key]float64 {
 	const what = "topics.begin_at"
 	filter, err := mirror.NewTopicFilter(m.Topics.BeginFor, nil)
 	if err != nil || !m.Topics.BeginAt.SkipsRecords() || dst == nil {

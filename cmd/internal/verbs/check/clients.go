@@ -62,7 +62,13 @@ func (k *checker) checkClientNeeds(ctx context.Context, both parity.Clusters, sr
 	}
 }
 
-func (k *checker) readOffer(ctx context.Context, both parity.Clusters, role string, s *checkedCluster, selected func(string) bool) needs.Offer {
+func (k *checker) readOffer(
+	ctx context.Context,
+	both parity.Clusters,
+	role string,
+	s *checkedCluster,
+	selected func(string) bool,
+) needs.Offer {
 	unknown := func(what string, err error) {
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 			err = errors.New("the brokers hide that from Lockstep's user: " + both.GrantSettings(role))

@@ -24,7 +24,12 @@ type tieredTopics struct {
 
 // checkParity looks for differences between the two clusters that affect clients but not records, such as in group configs and quotas.
 // Mirroring works despite such differences, so they only cause warnings.
-func (k *checker) checkParity(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, configs kadm.ResourceConfigs) (t tieredTopics) {
+func (k *checker) checkParity(
+	ctx context.Context,
+	m *config.Mirror,
+	src, dst *checkedCluster,
+	configs kadm.ResourceConfigs,
+) (t tieredTopics) {
 	// readOnly lists the topics with remote.log.copy.disable. No more of their records are moved to remote storage, so their local
 	// retention equals their total retention.
 	var readOnly []string

@@ -54,7 +54,13 @@ func tryFillPolicy(ctx context.Context, m *config.Mirror, dst *checkedCluster, t
 }
 
 // estimateFillPace estimates how fast the given fills will run. basis is a phrase for the operator that says what the estimate is based on.
-func estimateFillPace(ctx context.Context, m *config.Mirror, dst *checkedCluster, fills []int64, total int64) (pace fill.Speed, basis string) {
+func estimateFillPace(
+	ctx context.Context,
+	m *config.Mirror,
+	dst *checkedCluster,
+	fills []int64,
+	total int64,
+) (pace fill.Speed, basis string) {
 	streams := min(len(fills), fill.MaxConcurrent)
 	pace = fill.UsualSpeed(min(len(dst.meta.Brokers), streams))
 	basis = "if the brokers are idle"
@@ -78,7 +84,14 @@ func estimateFillPace(ctx context.Context, m *config.Mirror, dst *checkedCluster
 }
 
 // withProbeTopic creates the test topic with the given cleanup.policy, calls f, and deletes the topic again.
-func withProbeTopic(ctx context.Context, m *config.Mirror, dst *checkedCluster, policy string, partitions int, f func(context.Context) error) (err error) {
+func withProbeTopic(
+	ctx context.Context,
+	m *config.Mirror,
+	dst *checkedCluster,
+	policy string,
+	partitions int,
+	f func(context.Context) error,
+) (err error) {
 	limited, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	create := func() error {

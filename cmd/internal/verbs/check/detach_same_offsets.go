@@ -104,7 +104,8 @@ func (k *checker) checkSameOffsets(
 		"before it copies, it advances %s to the source's offsets%s. That writes about %s of empty records for each replica, "+
 			"of which up to %s lie on the disks until the brokers have removed them. The last partition is mirrored after about %v, %s",
 		plural.Of(len(fills), "partition"), room,
-		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.PeakBytes(fills))), roundUp(pace.Duration(total, slices.Max(fills))), basis)
+		cost.Size(float64(fill.Bytes(total))), cost.Size(float64(pace.PeakBytes(fills))),
+		roundUp(pace.Duration(total, slices.Max(fills))), basis)
 }
 
 func roundUp(d time.Duration) time.Duration { return (d + time.Second - 1).Truncate(time.Second) }

@@ -27,7 +27,12 @@ func (k *checker) checkLogins(ctx context.Context, c *config.Config, clusters [2
 		k.add(Fail, "file", "users_file", "%s", broken.Error())
 	}
 	var seen []needs.Observations
-	o := usercheck.Options{Config: c, Users: files, Dial: network.Of(ctx).DialContext, Seen: func(time.Time) []needs.Observations { return seen }}
+	o := usercheck.Options{
+		Config: c,
+		Users:  files,
+		Dial:   network.Of(ctx).DialContext,
+		Seen:   func(time.Time) []needs.Observations { return seen },
+	}
 	for i, s := range clusters {
 		if s == nil {
 			continue

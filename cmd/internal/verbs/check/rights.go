@@ -128,7 +128,8 @@ func (k *checker) checkLedgerTopic(ctx context.Context, s *checkedCluster) error
 			break
 		}
 	}
-	lack := brokerprobe.MissingRights(t, kmsg.ACLOperationDescribe, kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
+	lack := brokerprobe.MissingRights(t, kmsg.ACLOperationDescribe,
+		kmsg.ACLOperationDescribeConfigs, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
 	if lack != "" {
 		return fmt.Errorf("%w: it lacks %s on topic %s", kerr.TopicAuthorizationFailed, lack, at.Name)
 	}

@@ -91,7 +91,12 @@ func (k *checker) checkTopics(
 
 // checkSourceConfigs reads the configs of the source's topics. It returns the configs, and the size of the largest batch that any of the
 // topics accepts.
-func (k *checker) checkSourceConfigs(ctx context.Context, m *config.Mirror, src *checkedCluster, names []string) (_ kadm.ResourceConfigs, largest int64) {
+func (k *checker) checkSourceConfigs(
+	ctx context.Context,
+	m *config.Mirror,
+	src *checkedCluster,
+	names []string,
+) (_ kadm.ResourceConfigs, largest int64) {
 	rcs, err := src.adm.DescribeTopicConfigs(ctx, names...)
 	if err != nil {
 		k.add(Fail, m.Name, "configs", "topic configs of the source can't be read: %v", err)
@@ -139,7 +144,13 @@ func (k *checker) checkRequestSize(ctx context.Context, m *config.Mirror, dst *c
 
 // checkExistingTopics checks the selected topics that already exist on the destination. It reports missing rights, and topics that contain
 // records which this mirror didn't write.
-func (k *checker) checkExistingTopics(ctx context.Context, m *config.Mirror, src, dst *checkedCluster, have kadm.TopicDetails, names []string) {
+func (k *checker) checkExistingTopics(
+	ctx context.Context,
+	m *config.Mirror,
+	src, dst *checkedCluster,
+	have kadm.TopicDetails,
+	names []string,
+) {
 	at, err := ledger.Locate(ctx, dst.cl)
 	mirrored := at != "" || err != nil
 	var found []string
@@ -176,7 +187,13 @@ func (k *checker) checkExistingTopics(ctx context.Context, m *config.Mirror, src
 
 // checkLedgerMirrors checks that the ledger assigns none of the topics to another mirror. It returns the topics that have no entry in the
 // ledger.
-func (k *checker) checkLedgerMirrors(ctx context.Context, m *config.Mirror, dst *checkedCluster, found []string, of int) (foreign []string) {
+func (k *checker) checkLedgerMirrors(
+	ctx context.Context,
+	m *config.Mirror,
+	dst *checkedCluster,
+	found []string,
+	of int,
+) (foreign []string) {
 	owners, err := mirrorsInLedger(ctx, dst)
 	if err != nil {
 		k.add(Fail, m.Name, "ledger", "it can't be read (needs Read and Describe on its topic): %v", err)

@@ -19,7 +19,13 @@ import (
 
 // checkDestinationTopics compares each selected source topic with the destination's topic of the same name, or with the topic that the
 // mirror would create.
-func (k *checker) checkDestinationTopics(ctx context.Context, m *config.Mirror, dst *checkedCluster, sources, have kadm.TopicDetails, configs kadm.ResourceConfigs) {
+func (k *checker) checkDestinationTopics(
+	ctx context.Context,
+	m *config.Mirror,
+	dst *checkedCluster,
+	sources, have kadm.TopicDetails,
+	configs kadm.ResourceConfigs,
+) {
 	filter, err := mirror.NewConfigFilter(m.Configs.Include, m.Configs.Exclude)
 	if err != nil {
 		k.add(Fail, m.Name, "configs", "%v", err)
@@ -117,7 +123,13 @@ func (k *checker) checkTopicMatches(ctx context.Context, m *config.Mirror, dst *
 
 // destinationConfigs returns the configs that the named topics have on the destination, or would inherit if they were created. A topic has
 // no configs in the result if the destination doesn't return them. The caller's warning then says that the values are unknown.
-func destinationConfigs(ctx context.Context, m *config.Mirror, dst *checkedCluster, have kadm.TopicDetails, names []string) map[string][]kadm.Config {
+func destinationConfigs(
+	ctx context.Context,
+	m *config.Mirror,
+	dst *checkedCluster,
+	have kadm.TopicDetails,
+	names []string,
+) map[string][]kadm.Config {
 	out := map[string][]kadm.Config{}
 	var present, absent []string
 	for _, name := range names {

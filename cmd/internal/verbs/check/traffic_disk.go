@@ -27,7 +27,13 @@ type totalLoad struct {
 
 // estimateTraffic reports the size and the write rate of a mirror's topics. Mirroring works without these figures, so the check doesn't
 // fail if the source doesn't provide them.
-func (k *checker) estimateTraffic(ctx context.Context, src *checkedCluster, topics kadm.TopicDetails, omitted map[partkey.Key]float64, t tieredTopics) {
+func (k *checker) estimateTraffic(
+	ctx context.Context,
+	src *checkedCluster,
+	topics kadm.TopicDetails,
+	omitted map[partkey.Key]float64,
+	t tieredTopics,
+) {
 	set := topics.TopicsSet()
 	k.load.mirrorsCounted++
 	set.Each(func(string, int32) { k.load.partitions++ })
@@ -67,7 +73,14 @@ func (k *checker) estimateTraffic(ctx context.Context, src *checkedCluster, topi
 
 // reportDiskSpace reports how much disk space the copies need. local and remote hold the partitions' sizes on the source's disks and in its
 // remote storage. localErr and remoteErr are set if those sizes are incomplete.
-func (k *checker) reportDiskSpace(src *checkedCluster, t tieredTopics, local map[partkey.Key]float64, localErr error, remote map[partkey.Key]float64, remoteErr error) {
+func (k *checker) reportDiskSpace(
+	src *checkedCluster,
+	t tieredTopics,
+	local map[partkey.Key]float64,
+	localErr error,
+	remote map[partkey.Key]float64,
+	remoteErr error,
+) {
 	var disks, landing, tiered float64
 	for _, size := range local {
 		disks += size

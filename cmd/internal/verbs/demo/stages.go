@@ -213,5 +213,6 @@ func (d *demo) switchTo(ctx context.Context, to int, lost bool) (string, error) 
 		return "", fmt.Errorf("the consumer has read %s records twice at a planned switch", formatNumber(s.ReadTwice-again))
 	}
 	return fmt.Sprintf("Offsets go on from %s to %s. Lost %s, doubled %s, waited %.1f s.",
-		formatNumber(last.Offset), formatNumber(next.Offset), formatNumber(s.Lost), formatNumber(s.Doubled), d.clients.takeMaxAckWait().Seconds()), nil
+		formatNumber(last.Offset), formatNumber(next.Offset), formatNumber(s.Lost),
+		formatNumber(s.Doubled), d.clients.takeMaxAckWait().Seconds()), nil
 }

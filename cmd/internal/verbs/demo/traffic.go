@@ -49,7 +49,8 @@ type clients struct {
 func seedOpts(address string) []kgo.Opt { return []kgo.Opt{kgo.SeedBrokers(address)} }
 
 func dial(clusterOpts []kgo.Opt, opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append(slices.Concat(clusterOpts, opts), kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(250*time.Millisecond),
+	return kgo.NewClient(append(slices.Concat(clusterOpts, opts),
+		kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(250*time.Millisecond),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }))...)
 }
 
@@ -59,7 +60,8 @@ func newClients(front string) (_ *clients, err error) {
 	if err != nil {
 		return nil, err
 	}
-	c.consumer, err = dial(seedOpts(front), kgo.ConsumerGroup("shop"), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	c.consumer, err = dial(seedOpts(front), kgo.ConsumerGroup("shop"),
+		kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.AutoCommitInterval(100*time.Millisecond), kgo.HeartbeatInterval(300*time.Millisecond))
 	if err != nil {
 		c.producer.Close()

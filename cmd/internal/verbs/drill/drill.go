@@ -99,7 +99,12 @@ const (
 // the drill could not begin, or that the result could not be stored.
 func Run(ctx context.Context, o Options) (_ *ledger.DrillResult, err error) {
 	d := &drill{Options: o, note: ledger.Drill{
-		ID: strings.ToLower(rand.Text()[:8]), Mirror: o.Mirror, By: o.By, Began: time.Now().UTC(), Topics: o.Topics, HeartbeatTimeout: o.HeartbeatTimeout,
+		ID:               strings.ToLower(rand.Text()[:8]),
+		Mirror:           o.Mirror,
+		By:               o.By,
+		Began:            time.Now().UTC(),
+		Topics:           o.Topics,
+		HeartbeatTimeout: o.HeartbeatTimeout,
 	}}
 	d.standIns = d.note.StandIns()
 	d.group = d.note.Group()

@@ -240,10 +240,12 @@ func (d *drill) failBack(ctx context.Context) (string, error) {
 	}
 	for _, o := range res.Partitions {
 		if l := d.logs.of(o.Topic, o.Partition.Partition); o.Truncation == nil || o.Truncation.From != l.failoverEnd || o.Truncation.End != l.failoverEnd+1 {
-			return "", fmt.Errorf("%s: the failback should have hidden offset %d and nothing else, but it has hidden %+v", l, l.failoverEnd, o.Truncation)
+			return "", fmt.Errorf("%s: the failback should have hidden offset %d and nothing else, but it has hidden %+v",
+				l, l.failoverEnd, o.Truncation)
 		}
 	}
-	return fmt.Sprintf("the failback hid the %s written here, and the mirror caught up", plural.Of(len(d.logs), "record")), d.awaitCaughtUp(ctx)
+	return fmt.Sprintf("the failback hid the %s written here, and the mirror caught up",
+		plural.Of(len(d.logs), "record")), d.awaitCaughtUp(ctx)
 }
 
 func (d *drill) verify(ctx context.Context) (string, error) {

@@ -45,7 +45,8 @@ func (p *draft) selectionNotes() (notes []string) {
 	switch {
 	case !p.src.hasAuthorizer:
 	case !p.dst.hasAuthorizer:
-		notes = append(notes, "ACLs are not copied, because "+p.dst.displayName()+" has no authorizer. Every client may do everything there")
+		notes = append(notes, "ACLs are not copied, because "+p.dst.displayName()+
+			" has no authorizer. Every client may do everything there")
 	case p.noACLs:
 		notes = append(notes, "As in MirrorMaker's file, ACLs are not copied. A switch is refused while "+
 			p.dst.displayName()+" lacks the clients' rules")

@@ -73,7 +73,13 @@ func (r *verifier) reportSourceOnly(ctx context.Context, d Difference) {
 	view, _ := r.loadLedger(ctx) // without the ledger, the missing topic or partition is reported as a difference
 	unbegun := view != nil && view.Partition(d.Topic, max(d.Partition, 0)) == nil && !failedOver(view, d.Topic)
 	if unbegun && !r.o.CaughtUp {
-		r.add(PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Failed, Error: notYetMirrored.Words, Commands: notYetMirrored.Commands})
+		r.add(PartitionReport{
+			Topic:     d.Topic,
+			Partition: d.Partition,
+			Outcome:   Failed,
+			Error:     notYetMirrored.Words,
+			Commands:  notYetMirrored.Commands,
+		})
 		return
 	}
 	report := PartitionReport{Topic: d.Topic, Partition: d.Partition, Outcome: Different, Difference: &d}

@@ -155,7 +155,12 @@ func (r *verifier) plan(ctx context.Context) ([]*partitionJob, error) {
 			r.add(PartitionReport{Topic: n, Partition: -1, Outcome: Failed, Error: fmt.Sprintf("the destination: %v", d.Err)})
 			continue
 		case d.Err != nil || len(d.Partitions) == 0:
-			r.reportSourceOnly(ctx, Difference{Kind: KindTopic, Topic: n, Partition: -1, Detail: fmt.Sprintf("the destination: %v", orMissing(d.Err))})
+			r.reportSourceOnly(ctx, Difference{
+				Kind:      KindTopic,
+				Topic:     n,
+				Partition: -1,
+				Detail:    fmt.Sprintf("the destination: %v", orMissing(d.Err)),
+			})
 			continue
 		}
 		both = append(both, n)

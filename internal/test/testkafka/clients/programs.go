@@ -83,12 +83,13 @@ func JavaProgram(ctx context.Context, tmp, class string, source []byte) ([]strin
 
 // Interpreter returns the path of the Python interpreter of a virtual environment in which the requirements are installed.
 func Interpreter(ctx context.Context, requirements string) (string, error) {
-	dir, err := BuildCached(ctx, "python", "", map[string]string{"requirements.txt": requirements}, func(ctx context.Context, dir string) error {
-		if err := testkafka.Run(ctx, dir, "python3", "-m", "venv", "venv"); err != nil {
-			return err
-		}
-		return testkafka.Run(ctx, dir, filepath.Join(dir, "venv", "bin", "pip"), "install", "-q", "-r", "requirements.txt")
-	})
+	dir, err := BuildCached(ctx, "python", "", map[string]string{"requirements.txt": requirements},
+		func(ctx context.Context, dir string) error {
+			if err := testkafka.Run(ctx, dir, "python3", "-m", "venv", "venv"); err != nil {
+				return err
+			}
+			return testkafka.Run(ctx, dir, filepath.Join(dir, "venv", "bin", "pip"), "install", "-q", "-r", "requirements.txt")
+		})
 	return filepath.Join(dir, "venv", "bin", "python"), err
 }
 

@@ -36,9 +36,21 @@ func TestWhenToStop(t *testing.T) {
 			}, 40, Progress{},
 		},
 		{"stuck", func(int64) Observation { return at(1, 5) }, 300, Progress{Behind: 4, GaveUp: "it made no progress for 30s"}},
-		{"failed", func(int64) Observation { return Observation{Mine: true, Failed: true, LastError: "x"} }, 30, Progress{GaveUp: "it was FAILED: x"}},
-		{"hopeless", func(int64) Observation { return Observation{Mine: true, End: -1, PermanentError: "gone"} }, 0, Progress{GaveUp: "gone"}},
-		{"the destination is away", func(int64) Observation { return Observation{Mine: true, End: 5, Excused: true} }, never, Progress{Behind: 5}},
+		{
+			"failed", func(int64) Observation {
+				return Observation{Mine: true, Failed: true, LastError: "x"}
+			}, 30, Progress{GaveUp: "it was FAILED: x"},
+		},
+		{
+			"hopeless", func(int64) Observation {
+				return Observation{Mine: true, End: -1, PermanentError: "gone"}
+			}, 0, Progress{GaveUp: "gone"},
+		},
+		{
+			"the destination is away", func(int64) Observation {
+				return Observation{Mine: true, End: 5, Excused: true}
+			}, never, Progress{Behind: 5},
+		},
 		{"another instance's", func(int64) Observation { return Observation{End: 5} }, 0, Progress{}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

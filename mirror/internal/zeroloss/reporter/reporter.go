@@ -71,8 +71,15 @@ var _ engine.Journal = (*Reporter)(nil)
 // New returns a Reporter. It reports no progress until Run is called.
 func New(o Options) *Reporter {
 	return &Reporter{
-		o: o, wake: make(jobs.WakeChan, 1), endedWake: make(jobs.WakeChan, 1), moved: partitionSet{}, ended: map[partkey.Key]bool{}, queues: map[string]partitionSet{},
-		sourceEnds: map[partkey.Key]sourceEnd{}, observed: partitionSet{}, observedWake: make(jobs.WakeChan, 1),
+		o:            o,
+		wake:         make(jobs.WakeChan, 1),
+		endedWake:    make(jobs.WakeChan, 1),
+		moved:        partitionSet{},
+		ended:        map[partkey.Key]bool{},
+		queues:       map[string]partitionSet{},
+		sourceEnds:   map[partkey.Key]sourceEnd{},
+		observed:     partitionSet{},
+		observedWake: make(jobs.WakeChan, 1),
 	}
 }
 

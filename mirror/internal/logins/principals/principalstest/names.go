@@ -38,5 +38,8 @@ func Names(t testing.TB, entries ...string) (forth, back principals.Translator) 
 	require.NoError(t, os.WriteFile(c.UsersFile, []byte("users: ["+strings.Join(list, ", ")+"]"), 0o600))
 	files, err := users.Open(c)
 	require.NoError(t, err)
-	return principals.Translator{Table: files.Table(), To: epoch.SideDestination}, principals.Translator{Table: files.Table(), To: epoch.SideSource}
+	return principals.Translator{
+		Table: files.Table(),
+		To:    epoch.SideDestination,
+	}, principals.Translator{Table: files.Table(), To: epoch.SideSource}
 }
