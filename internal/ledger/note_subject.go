@@ -23,10 +23,9 @@ const (
 	AfterTopic                // The note's id begins with a topic. The note outlives the topic, and its writer removes it.
 	PerMirror                 // The note's id names a mirror. The note stays until its writer replaces or removes it.
 	PerInstance               // The note belongs to an instance, and is removed when the instance has ended.
-	// The note is for one failover, switch, drill, creation or deletion, and is removed long after that has ended.
-	PerTask
-	PerCluster // The ledger has only one such note, which is never removed.
-	PerLedger  // The note describes the ledger's own topic, so an import or a move doesn't copy it unchanged.
+	PerTask                   // The note is for one failover, switch, drill, creation or deletion, and is removed long after.
+	PerCluster                // The ledger has only one such note, which is never removed.
+	PerLedger                 // The note describes the ledger's own topic, so an import or a move doesn't copy it unchanged.
 )
 
 // Subject is a typed handle for one kind of general-purpose ledger entry ([Note]). It creates, looks up and decodes the notes of that kind,
